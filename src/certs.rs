@@ -237,7 +237,7 @@ fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-pub(crate) fn run_for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn create_certificates_from_args(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
     use clap::{Args, FromArgMatches};
     let command = CertsFlags::augment_args(clap::Command::new("certs").no_binary_name(true));
     let flags = CertsFlags::from_arg_matches(&command.try_get_matches_from(words)?)?;
@@ -276,7 +276,7 @@ mod tests {
             &["a", "a,b"],
             &["client-a", "--client", "a"],
         ] {
-            assert!(run_for_test(&dir, bad).is_err(), "{bad:?}");
+            assert!(create_certificates_from_args(&dir, bad).is_err(), "{bad:?}");
         }
         assert!(!dir.exists());
     }
@@ -285,9 +285,9 @@ mod tests {
     fn existing_ca_signs_later_certificates() {
         let root = tempfile::tempdir().expect("a directory");
         let read = |name: &str| fs::read_to_string(root.path().join(name)).expect("it is there");
-        run_for_test(root.path(), &["db1,10.0.0.1,::1"]).expect("a first node");
+        create_certificates_from_args(root.path(), &["db1,10.0.0.1,::1"]).expect("a first node");
         let before = (read("ca.pem"), read("ca.key"), read("db1.pem"));
-        run_for_test(root.path(), &["db2", "--client", "app"]).expect("more");
+        create_certificates_from_args(root.path(), &["db2", "--client", "app"]).expect("more");
         assert_eq!((read("ca.pem"), read("ca.key"), read("db1.pem")), before);
         for (name, expected) in [("ca.key", 0o600), ("client-app.pem", 0o600)] {
             let mode = fs::metadata(root.path().join(name)).expect("it is there").permissions().mode();

@@ -16,7 +16,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
 
 /// Changes only what the help shows, not what can be typed.
 pub(crate) fn apply_help_layout(command: clap::Command) -> clap::Command {
-    let mut command = command.mut_subcommand("do", |it| it.after_long_help(suggestions::do_help_footer()));
+    let mut command = command.mut_subcommand("do", |it| it.after_long_help(suggestions::list_data_commands_for_help()));
     command.build();
     let template = help_template(&command);
     command.help_template(template).mut_subcommands(|subcommand| {

@@ -118,7 +118,7 @@ fn build_cli() -> clap::Command {
 }
 
 fn with_tool_subcommands(command: clap::Command) -> clap::Command {
-    help::apply_help_layout(command.subcommands(tools::TOOLS.iter().map(tools::ExternalTool::help_command)))
+    help::apply_help_layout(command.subcommands(tools::TOOLS.iter().map(tools::ExternalTool::stub_clap_subcommand)))
 }
 
 /// Returns what shells complete: clap_complete offers hidden commands, too.
@@ -150,7 +150,7 @@ fn main() -> ExitCode {
     let matches = build_cli().try_get_matches().unwrap_or_else(|error| {
         let typed: Vec<_> = typed.iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let words_alone = with_tool_subcommands(MainCliArgs::command().mut_args(|arg| arg.env(None::<&str>)));
-        suggestions::with_suggestion(tool::error_without_env_vars(error, words_alone), &typed).exit()
+        suggestions::with_suggestion(tool::reparse_error_ignoring_env(error, words_alone), &typed).exit()
     });
     let args = MainCliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let node = matches!(args.command, TopLevelCommand::Start(_));
@@ -170,7 +170,7 @@ fn main() -> ExitCode {
         }
         TopLevelCommand::Dev(flags) => dev::run(&flags, &args.client),
         TopLevelCommand::Certs(flags) => certs::run(&flags),
-        TopLevelCommand::DevScratch => dev::hold_scratch_dir(),
+        TopLevelCommand::DevScratch => dev::hold_temp_dir_until_stdin_eof(),
         TopLevelCommand::Completions { shell } => print_completions(shell),
     };
     match ended {
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn the_reference_lists_every_cli_command() {
-        let tools = tools::TOOLS.iter().map(tools::ExternalTool::help_command);
+        let tools = tools::TOOLS.iter().map(tools::ExternalTool::stub_clap_subcommand);
         reference::assert_doc_table_matches(
             "cli.md",
             "Commands",

@@ -88,7 +88,7 @@ impl ClientMemoryPools {
     }
 
     /// Returns what subscribers may take.
-    pub(crate) fn channel_budget(&self) -> PubSubMemoryBudget {
+    pub(crate) fn pubsub_memory_budget(&self) -> PubSubMemoryBudget {
         let part =
             |part: u64| self.limit_bytes.and_then(|limit| usize::try_from(limit / part).ok()).unwrap_or(usize::MAX);
         PubSubMemoryBudget {

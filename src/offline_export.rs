@@ -11,7 +11,7 @@ use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest};
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::command::CliError;
 use steadfast_cli::command::export::ExportCliArgs;
-use steadfast_cli::output::CliOutput;
+use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::offline_export::{OfflineExportSummary, OfflineShardSummary, UnexportedShard};
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_raft::node::NodeStartError;
@@ -24,7 +24,7 @@ use crate::items;
 /// Bytes of lines that are written at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
-pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliOutput, CliError> {
+pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliCommandResult, CliError> {
     let scratch = SnapshotScratchDir::create()?;
     let open = |path: &PathBuf| OfflineDataDirectory::open(path, &scratch.0).map_err(map_start_error);
     let nodes = export.data.iter().map(open).collect::<Result<Vec<_>, _>>()?;
@@ -41,7 +41,7 @@ pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliOutput, CliErr
     export.write_output(|out| {
         write_export(export, &nodes, &mut done, &mut BufWriter::with_capacity(BUFFER_BYTES, out))
     })?;
-    Ok(CliOutput::OfflineExport(done))
+    Ok(CliCommandResult::OfflineExport(done))
 }
 
 /// Writes all lines, and records their sources in `done`.
@@ -68,7 +68,7 @@ fn write_export(
     {
         let meta = meta.content.state.cluster_map();
         let shards = meta.shards().keys().filter(|shard| **shard != ShardId::META);
-        map.extend(shards.map(|shard| (*shard, meta.replicas(*shard))));
+        map.extend(shards.map(|shard| (*shard, meta.current_and_pending_replicas(*shard))));
     }
     for (shard, (group, node)) in found {
         let read = node.read_replica(group, export.uncommitted).map_err(io::Error::other)?;

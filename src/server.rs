@@ -17,7 +17,7 @@ use steadfast_raft::snapshot::SledSnapshotStore;
 use steadfast_raft::sys::clock::SystemClock;
 use steadfast_raft::sys::disk::RealDisk;
 use steadfast_raft::sys::net::{PeerAddress, TcpNetwork};
-use steadfast_raft::sys::runtime::{RuntimeThreads, spawn, with_seed};
+use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
 use steadfast_raft::transport::exchange::ClientPorts;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
 use crate::config::{ServerFlags, ValidatedConfig};
-use crate::http::{FILES_WANTED, HttpApp};
+use crate::http::{FILES_WANTED, HttpSharedState};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
 use crate::memory::{self, ClientMemoryPools};
 use crate::tls::TlsContext;
@@ -63,7 +63,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
     let seed = getrandom::u64().context("cannot get random bytes from the OS")?;
-    let (threads, others) = RuntimeThreads::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
+    let (threads, others) = RuntimeHandlePool::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
         .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
     let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads)));
     drop(others);
@@ -98,7 +98,7 @@ fn raise_file_limit() -> Option<u64> {
 }
 
 /// Returns the descriptors for HTTP and the node itself, and for each Redis port: those share half of them.
-fn split_file_limit(files: u64, redis_ports: u64) -> (u64, u64) {
+fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
     let wanted = recommended_file_limit(redis_ports);
     if files < wanted {
         tracing::warn!(
@@ -119,7 +119,7 @@ async fn serve_node(
     config: ValidatedConfig,
     tls: Option<TlsContext>,
     files: Option<u64>,
-    threads: RuntimeThreads,
+    threads: RuntimeHandlePool,
 ) -> anyhow::Result<()> {
     let mut stop = StopSignals::new()?;
     ignore_sighup()?;
@@ -146,15 +146,15 @@ async fn serve_node(
             return Ok(());
         }
     };
-    node.set_channel_budget(memory.channel_budget());
+    node.set_channel_budget(memory.pubsub_memory_budget());
     let redis_cluster_port = redis_cluster.as_ref().map(|(_, address)| address.port());
-    node.announce_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
+    node.set_advertised_client_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
-    let (files, redis_files) = files.map(|files| split_file_limit(files, redis_ports)).unzip();
+    let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, redis_ports)).unzip();
     tls.iter().for_each(TlsContext::spawn_reloader);
-    let app = HttpApp::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
+    let app = HttpSharedState::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
     let mut listeners = vec![ClientListener::start(http_socket, app, tls.clone(), node.threads().clone())];
-    let cluster = redis_cluster_port.map(|port| resp::ClusterPortOffset::new(http.port(), port));
+    let cluster = redis_cluster_port.map(|port| resp::HttpToRedisClusterPortOffset::new(http.port(), port));
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, address)) = bound else { continue };
         let number = socket.local_addr().unwrap_or(address).port();
@@ -168,7 +168,7 @@ async fn serve_node(
     }
     notify_systemd(&NotifyState::Ready);
     tokio::select! {
-        why = node.wait_for_failure() => return report_exit_reason(&node, &why),
+        why = node.wait_for_failure() => return fail_unless_node_was_removed(&node, &why),
         why = wait_for_any_failure(&mut listeners) => bail!(why),
         name = stop.recv() => tracing::info!("{name}: stopping"),
     }
@@ -182,7 +182,7 @@ async fn serve_node(
 
 /// Reports why a node has stopped by itself. A removal is a success, so that service managers do
 /// not restart the node.
-fn report_exit_reason(node: &Node, why: &str) -> anyhow::Result<()> {
+fn fail_unless_node_was_removed(node: &Node, why: &str) -> anyhow::Result<()> {
     if !node.is_removed() {
         bail!("this node has stopped after a fatal error: {why}");
     }
@@ -262,7 +262,7 @@ fn node_config(config: ValidatedConfig) -> NodeConfig {
 }
 
 /// The real clock, disk and network.
-fn production_io(data: &Path, tls: Option<TlsContext>, threads: RuntimeThreads) -> anyhow::Result<NodeIo> {
+fn production_io(data: &Path, tls: Option<TlsContext>, threads: RuntimeHandlePool) -> anyhow::Result<NodeIo> {
     let snapshots = SledSnapshotStore::open(&data.join("snapshots")).with_context(|| {
         format!(
             "the data directory {} cannot be used for snapshots; no data was changed; check its \
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn the_advised_file_limit_is_the_least_that_serves_all_connections() {
         assert_eq!([0, 1, 2].map(recommended_file_limit), [10_576, 21_152, 40_000]);
-        let shares = [0, 1, 2].map(|ports| split_file_limit(recommended_file_limit(ports), ports));
+        let shares = [0, 1, 2].map(|ports| split_fds_for_http_and_redis(recommended_file_limit(ports), ports));
         assert_eq!(shares, [(10_576, 0), (10_576, 10_576), (20_000, 10_000)]);
     }
 }

@@ -49,7 +49,7 @@ const COMMAND_GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
 
 /// Replaces clap's suggestion with the likely intended command. `typed`: all arguments.
 pub(crate) fn with_suggestion(mut error: clap::Error, typed: &[String]) -> clap::Error {
-    hide_hidden_commands(&mut error);
+    drop_hidden_cmd_suggestions(&mut error);
     let meant = if error.kind() == ErrorKind::InvalidSubcommand {
         guess_command(&error, typed)
     } else {
@@ -93,7 +93,7 @@ fn key_commands() -> impl Iterator<Item = &'static CommandSpec> {
     OPERATIONS.iter().copied().filter(|it| it.keys != KeySpec::NONE)
 }
 
-pub(crate) fn do_help_footer() -> String {
+pub(crate) fn list_data_commands_for_help() -> String {
     let mut lines: Vec<_> =
         key_commands().map(|it| format!("  {} {}", it.name, it.synopsis).trim_end().to_owned()).collect();
     lines.sort_unstable();
@@ -101,7 +101,7 @@ pub(crate) fn do_help_footer() -> String {
 }
 
 /// Removes hidden commands from the error's suggestions.
-fn hide_hidden_commands(error: &mut clap::Error) {
+fn drop_hidden_cmd_suggestions(error: &mut clap::Error) {
     let commands = build_cli();
     let is_hidden = |name: &String| commands.find_subcommand(name).is_some_and(clap::Command::is_hide_set);
     for place in [ContextKind::SuggestedSubcommand, ContextKind::ValidSubcommand] {

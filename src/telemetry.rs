@@ -95,7 +95,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 #[derive(Clone, Debug)]
 struct AsyncLogWriter {
     queue: SyncSender<QueuedLogLine>,
-    state: Arc<LogWriterState>,
+    state: Arc<LogWriterLossAndStall>,
 }
 
 #[derive(Debug)]
@@ -106,7 +106,7 @@ struct QueuedLogLine {
 }
 
 #[derive(Debug, Default)]
-struct LogWriterState {
+struct LogWriterLossAndStall {
     /// Lines that were left out since the last one that was written.
     lost: AtomicU64,
     /// Whether a wait has timed out since then; if so, nobody else waits.
@@ -116,7 +116,7 @@ struct LogWriterState {
 impl AsyncLogWriter {
     fn start(output: impl Write + Send + 'static) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
-        let state = Arc::<LogWriterState>::default();
+        let state = Arc::<LogWriterLossAndStall>::default();
         let known = Arc::clone(&state);
         let thread = std::thread::Builder::new().name("messages".to_owned());
         let writing = thread.spawn(move || write_loop(&lines, output, &known));
@@ -145,7 +145,7 @@ impl AsyncLogWriter {
 }
 
 /// Writes lines until all senders are gone, dropping those that fail.
-fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterState) {
+fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterLossAndStall) {
     for QueuedLogLine { text, waiting } in lines {
         let lost = state.lost.swap(0, Ordering::Relaxed);
         let told = match lost {
@@ -164,24 +164,24 @@ fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &L
 }
 
 #[derive(Debug)]
-struct TracingEventBuffer<'a> {
+struct TracingEventWriter<'a> {
     log_writer: &'a AsyncLogWriter,
     is_error: bool,
 }
 
 impl<'a> MakeWriter<'a> for AsyncLogWriter {
-    type Writer = TracingEventBuffer<'a>;
+    type Writer = TracingEventWriter<'a>;
 
-    fn make_writer(&'a self) -> TracingEventBuffer<'a> {
-        TracingEventBuffer { log_writer: self, is_error: false }
+    fn make_writer(&'a self) -> TracingEventWriter<'a> {
+        TracingEventWriter { log_writer: self, is_error: false }
     }
 
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> TracingEventBuffer<'a> {
-        TracingEventBuffer { log_writer: self, is_error: *event.level() == Level::ERROR }
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> TracingEventWriter<'a> {
+        TracingEventWriter { log_writer: self, is_error: *event.level() == Level::ERROR }
     }
 }
 
-impl Write for TracingEventBuffer<'_> {
+impl Write for TracingEventWriter<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         self.log_writer.enqueue(text);
         if self.is_error {
@@ -273,7 +273,7 @@ mod tests {
         log_writer.enqueue(b"three\n");
         wait_until_written(&log_writer);
         output.is_full.store(false, Ordering::Relaxed);
-        let mut error = TracingEventBuffer { log_writer: &log_writer, is_error: true };
+        let mut error = TracingEventWriter { log_writer: &log_writer, is_error: true };
         error.write_all(b"four\n").expect("it takes all");
         let missing = "(2 log lines were dropped: they could not be written)";
         assert_eq!(output.text(), format!("one\n{missing}\nfour\n"));
@@ -285,7 +285,7 @@ mod tests {
         let log_writer = AsyncLogWriter::start(output.clone());
         let still = output.reader.lock().expect("nobody panics");
         for _ in 0..2 * LINES_MAX {
-            TracingEventBuffer { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");
+            TracingEventWriter { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");
         }
         drop(still);
         wait_until_written(&log_writer);

@@ -48,14 +48,14 @@ pub(crate) fn find_requested_tool(typed: &[OsString]) -> Option<(&'static Extern
 }
 
 impl ExternalTool {
-    pub(crate) fn help_command(&self) -> clap::Command {
+    pub(crate) fn stub_clap_subcommand(&self) -> clap::Command {
         clap::Command::new(self.name).about(self.summary)
     }
 
     /// Returns the command for shell completion, as described by the tool itself if it is installed.
     pub(crate) fn completion_command(&self) -> clap::Command {
-        let told = find_tool_executable(self.program).ok().and_then(|program| query_description(&program));
-        told.map_or_else(|| self.help_command(), CommandCompletionSpec::into_command)
+        let told = find_tool_executable(self.program).ok().and_then(|program| query_tool_completion_spec(&program));
+        told.map_or_else(|| self.stub_clap_subcommand(), CommandCompletionSpec::into_command)
     }
 
     pub(crate) fn exec(&self, words: &[OsString]) -> ExitCode {
@@ -71,7 +71,7 @@ impl ExternalTool {
     }
 }
 
-fn query_description(program: &Path) -> Option<CommandCompletionSpec> {
+fn query_tool_completion_spec(program: &Path) -> Option<CommandCompletionSpec> {
     let told = Command::new(program).arg(DESCRIBE_ARG).output().ok()?;
     serde_json::from_slice(&told.stdout).ok()
 }
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn shells_complete_external_tools_like_builtin_commands() {
-        let own = steadfast_jepsen::command::JepsenCommand::augment_subcommands(TOOLS[0].help_command());
+        let own = steadfast_jepsen::command::JepsenCommand::augment_subcommands(TOOLS[0].stub_clap_subcommand());
         let told = serde_json::to_string(&CommandCompletionSpec::from_command(own.clone())).expect("it becomes JSON");
         let told: CommandCompletionSpec = serde_json::from_str(&told).expect("it was just written");
         for shell in Shell::value_variants() {

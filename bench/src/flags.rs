@@ -13,7 +13,7 @@ use steadfast_cli::command::GlobalCliOptions;
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadSpec, LoadStopCondition};
 use crate::report::{LoadReport, format_progress_line, page};
-use crate::target::{LoadRoutingMode, LoadTarget, load_tls_config};
+use crate::target::{LoadEndpointsAndLeaders, LoadRoutingMode, load_tls_config};
 use crate::units::{self, format_with_commas};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
@@ -89,7 +89,7 @@ pub(crate) struct LoadFlags {
     reads: f64,
 
     /// Number of keys
-    #[arg(long, value_name = "COUNT", default_value = "100,000", value_parser = crate::keys::parse_count)]
+    #[arg(long, value_name = "COUNT", default_value = "100,000", value_parser = crate::keys::parse_key_count)]
     keys: u64,
 
     /// Pick keys from a Zipf distribution with this exponent, such as 0.99
@@ -135,22 +135,28 @@ impl LoadFlags {
         let wants_tls = ca.or(cert).is_some()
             || self.named.iter().any(|it| it.starts_with("https://") || it.starts_with("rediss://"));
         let tls = wants_tls.then(|| load_tls_config(ca, cert)).transpose()?;
-        let target = LoadTarget::discover(&self.named, defaults, tls.as_ref(), self.route, &load.options)?;
+        let target = LoadEndpointsAndLeaders::from_probed_endpoints(
+            &self.named,
+            defaults,
+            tls.as_ref(),
+            self.route,
+            &load.options,
+        )?;
         let is_live = !globals.quiet && std::io::stderr().is_terminal();
         if 0.0 < self.reads && !self.no_fill {
             if is_live {
-                print_progress(&format!("\r\x1b[Kwriting {} keys", format_with_commas(self.keys)));
+                write_to_stderr(&format!("\r\x1b[Kwriting {} keys", format_with_commas(self.keys)));
             }
             load.prefill(0..self.keys, &target, stop)?;
         }
         load.allow_misses = self.no_fill || self.ttl.is_some();
         let outcome = load.run(&target, stop, |point| {
             if is_live {
-                print_progress(&format!("\r\x1b[K{}", format_progress_line(point, load.limit)));
+                write_to_stderr(&format!("\r\x1b[K{}", format_progress_line(point, load.limit)));
             }
         });
         if is_live {
-            print_progress("\r\x1b[K");
+            write_to_stderr("\r\x1b[K");
         }
         let report = LoadReport::new(&load, &target, &outcome?);
         if let Some((path, mut file)) = page {
@@ -228,7 +234,7 @@ fn report_file_error(path: &Path, error: &std::io::Error) -> BenchError {
     BenchError::usage(what, "choose another file with --report FILE")
 }
 
-pub(crate) fn print_progress(text: &str) {
+pub(crate) fn write_to_stderr(text: &str) {
     let mut stderr = std::io::stderr().lock();
     drop(stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()));
 }

@@ -36,11 +36,11 @@ const WARM_UP: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BenchGrowFlags {
     /// Final number of keys
-    #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = crate::keys::parse_count)]
+    #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = crate::keys::parse_key_count)]
     keys: u64,
 
     /// Keys added per step
-    #[arg(long, value_name = "COUNT", default_value = "1,000,000", value_parser = crate::keys::parse_count)]
+    #[arg(long, value_name = "COUNT", default_value = "1,000,000", value_parser = crate::keys::parse_key_count)]
     step: u64,
 
     /// Value size in bytes
@@ -118,7 +118,7 @@ impl BenchGrowFlags {
             keys = next;
         }
         say("restarting a node");
-        let restart_s = clock::to_seconds(fleet.restart_one_server(&site)?);
+        let restart_s = clock::to_seconds(fleet.measure_server_restart_time(&site)?);
         Ok(DatasetGrowthReport { version: env!("CARGO_PKG_VERSION"), value_bytes: self.value_size, steps, restart_s })
     }
 

@@ -37,7 +37,7 @@ pub(crate) fn key_slot(digits: &KeyDigits) -> u16 {
     slot::of(&name)
 }
 
-pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_key_count(text: &str) -> Result<u64, String> {
     let is_good = |count: &u64| (1..=KEYS_MAX).contains(count);
     let bound = || format!("it must be 1 to {}", format_with_commas(KEYS_MAX));
     units::parse_integer(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
@@ -87,7 +87,7 @@ impl KeyGenerator {
 
     /// Draws a key and the node that leads it; `node`: only keys that this node leads.  A pipelining client sends a
     /// batch to one node, chosen by its first key, so each key is requested as often as without pipelining.
-    fn draw_with_leader(
+    fn draw_key_led_by_node(
         &mut self,
         random: &mut SmallRng,
         leaders: &SlotLeaders,
@@ -120,7 +120,7 @@ impl KeyGenerator {
         home: usize,
     ) -> Option<(KeyDigits, usize)> {
         match leaders {
-            Some(leaders) => self.draw_with_leader(random, leaders, batch),
+            Some(leaders) => self.draw_key_led_by_node(random, leaders, batch),
             None => Some((self.draw(random)?, home)),
         }
     }

@@ -118,7 +118,7 @@ impl BenchCliArgs {
     fn run(self, stop: &AtomicBool) -> Result<Exit, BenchError> {
         let talk = |text: &str| {
             if !self.globals.quiet {
-                flags::print_progress(&format!("{text}\n"));
+                flags::write_to_stderr(&format!("{text}\n"));
             }
         };
         match self.command {
@@ -138,7 +138,7 @@ impl BenchCliArgs {
                 Ok(exit_code(growth.failed_count(), false))
             }
             Some(BenchCommand::Hold { parent, program }) => Err(servers::exec_tied_to_parent(parent, &program)),
-            Some(BenchCommand::Scratch { parent }) => ScratchDir::hold_until_stdin_closes(&parent, "steadfast-bench")
+            Some(BenchCommand::Scratch { parent }) => ScratchDir::create_then_delete_on_eof(&parent, "steadfast-bench")
                 .map(|()| Exit::Done)
                 .map_err(|error| BenchError::usage(error.to_string(), "choose another directory")),
         }
@@ -175,14 +175,14 @@ fn stop_on_signals() -> Result<Arc<AtomicBool>, BenchError> {
 }
 
 pub fn main() -> ExitCode {
-    let matches = tool::parse_or_exit(BenchCliArgs::command());
+    let matches = tool::parse_args_or_describe(BenchCliArgs::command());
     let args = BenchCliArgs::from_matches(&matches).unwrap_or_else(|error| error.exit());
     // These exec another program, or exit with their parent.
     let is_helper = matches!(args.command, Some(BenchCommand::Hold { .. } | BenchCommand::Scratch { .. }));
     let ended =
         if is_helper { args.run(&AtomicBool::new(false)) } else { stop_on_signals().and_then(|stop| args.run(&stop)) };
     let exit = ended.unwrap_or_else(|error| {
-        flags::print_progress(&format!("{}\n", error.to_text()));
+        flags::write_to_stderr(&format!("{}\n", error.to_text()));
         error.exit
     });
     exit.into()

@@ -5,7 +5,7 @@ use procfs::{CurrentSI, KernelStats};
 
 /// The machine's cumulative busy and idle time.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CpuTimes {
+pub(crate) struct MachineBusyIdleCpuTimes {
     busy: u64,
     idle: u64,
 }
@@ -17,7 +17,7 @@ pub(crate) struct ProcessUsage {
     pub(crate) memory_bytes: u64,
 }
 
-impl CpuTimes {
+impl MachineBusyIdleCpuTimes {
     /// All zeros where the system does not report them.
     pub(crate) fn now() -> Self {
         let Ok(KernelStats { total, .. }) = KernelStats::current() else { return Self::default() };
@@ -27,8 +27,8 @@ impl CpuTimes {
     }
 }
 
-pub(crate) fn busy_fraction_since(then: CpuTimes) -> f64 {
-    let now = CpuTimes::now();
+pub(crate) fn busy_fraction_since(then: MachineBusyIdleCpuTimes) -> f64 {
+    let now = MachineBusyIdleCpuTimes::now();
     let busy = now.busy.saturating_sub(then.busy);
     let idle = now.idle.saturating_sub(then.idle);
     busy as f64 / (busy + idle).max(1) as f64
@@ -75,6 +75,6 @@ mod tests {
         let usage = ProcessUsage::for_pids(&[own, own]).expect("it is there");
         assert!(0 < usage.memory_bytes && usage.since(usage).cpu_s == 0.0);
         assert!(ProcessUsage::for_pids(&[i32::MAX]).is_err());
-        assert!((0.0..=1.0).contains(&busy_fraction_since(CpuTimes::now())));
+        assert!((0.0..=1.0).contains(&busy_fraction_since(MachineBusyIdleCpuTimes::now())));
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct ServerEndpoint {
 }
 
 #[derive(Debug)]
-pub(crate) struct LoadTarget {
+pub(crate) struct LoadEndpointsAndLeaders {
     pub(crate) endpoints: Vec<ServerEndpoint>,
     /// `None` unless requests are routed to leaders.
     pub(crate) leaders: Option<SlotLeaders>,
@@ -195,9 +195,9 @@ impl ServerEndpoint {
     }
 }
 
-impl LoadTarget {
+impl LoadEndpointsAndLeaders {
     /// Uses the endpoints in `typed`, which must all respond, or else those of `defaults` that do.
-    pub(crate) fn discover(
+    pub(crate) fn from_probed_endpoints(
         typed: &[String],
         defaults: &[&str],
         tls: Option<&Arc<ClientConfig>>,

@@ -6,10 +6,10 @@
 
 use std::time::Instant;
 
-use steadfast_jepsen::checker::{CheckerFinding, CheckerSettings, CheckerVerdict, check_history};
+use steadfast_jepsen::checker::{CheckerSettings, CheckerVerdict, CheckerVerdictWithEvidence, check_history};
 use steadfast_jepsen::history::{
     HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, InvokeCompletionPairer,
-    JepsenOpFunction, ObservedTerm, OperationHistory,
+    JepsenOpFunction, ObservedTermAndLeader, OperationHistory,
 };
 
 const OPERATIONS: u64 = 1_000_000;
@@ -57,7 +57,7 @@ fn simulate_history(count: u64, claims: bool) -> OperationHistory {
                 shard: Some(1),
                 revision: stored.map(|(_, revision)| revision).filter(|_| claims),
                 applied: claims.then_some(applied),
-                term: Some(ObservedTerm { number: 1, node: 1 }),
+                term: Some(ObservedTermAndLeader { number: 1, node: 1 }),
                 log_time_ms: Some(applied),
                 ..HistoryEventPayload::default()
             };
@@ -91,7 +91,7 @@ fn main() {
         let results = check_history(&history, &CheckerSettings::default());
         let took = began.elapsed();
         println!("{} operations {how}: {took:?}", history.operations.len());
-        for CheckerFinding { checker, verdict, evidence } in results.findings {
+        for CheckerVerdictWithEvidence { checker, verdict, evidence } in results.findings {
             println!("  {checker:12} {:8} {evidence}", verdict.as_str());
             assert!(!matches!(verdict, CheckerVerdict::Invalid(_)), "a correct cluster was played");
         }

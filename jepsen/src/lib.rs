@@ -29,4 +29,4 @@ mod report;
 mod run;
 mod workload;
 
-pub use env::clock::FakeWallClock;
+pub use env::clock::LibfaketimeClockControl;

@@ -26,7 +26,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::nemesis::{FaultKind, FaultSchedule, FaultScheduleStep, FaultSpec, FaultTarget, PartitionShape};
+use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, FaultTarget, PartitionShape, ScheduledFault};
 use crate::workload::WorkloadKind;
 
 use FaultKind::{
@@ -109,7 +109,7 @@ impl MutantScenario {
                         let shape = (name == Partition).then_some(PartitionShape::Apart);
                         let (part, change, offset_ms) = (None, None, None);
                         let fault = FaultSpec { name, target, shape, part, change, offset_ms };
-                        FaultScheduleStep { at_ms: begins + at_ms, lasts_ms, fault }
+                        ScheduledFault { at_ms: begins + at_ms, lasts_ms, fault }
                     })
                 });
                 FaultSchedule { seed, steps: steps.collect() }
@@ -134,7 +134,7 @@ const POWER_CUTS: MutantFaults = MutantFaults::Scripted(5000, &[(1500, 100, Powe
 const KILLS: MutantFaults = MutantFaults::Scripted(5000, &[(1500, 100, Kill, FaultTarget::All)]);
 /// A leader is partitioned; another is elected on slow disks and paused; one of its voters is
 /// killed, restarts and hears from the old leader; then the new leader resumes.
-const fn vote_loss_schedule(strike: FaultKind) -> [(u64, u64, FaultKind, FaultTarget); 4] {
+const fn unpersisted_vote_fault_steps(strike: FaultKind) -> [(u64, u64, FaultKind, FaultTarget); 4] {
     [
         (500, 2700, Partition, FaultTarget::Leader(1)),
         (700, 2800, SlowSync, FaultTarget::All),
@@ -142,8 +142,8 @@ const fn vote_loss_schedule(strike: FaultKind) -> [(u64, u64, FaultKind, FaultTa
         (3000, 150, strike, FaultTarget::Follower(1)),
     ]
 }
-const VOTER_LOSES_POWER: MutantFaults = MutantFaults::Scripted(9000, &vote_loss_schedule(PowerCut));
-const VOTER_DIES: MutantFaults = MutantFaults::Scripted(9000, &vote_loss_schedule(Kill));
+const VOTER_LOSES_POWER: MutantFaults = MutantFaults::Scripted(9000, &unpersisted_vote_fault_steps(PowerCut));
+const VOTER_DIES: MutantFaults = MutantFaults::Scripted(9000, &unpersisted_vote_fault_steps(Kill));
 
 /// What each mutant must be caught under.
 ///

@@ -23,7 +23,7 @@ pub(crate) struct JepsenClusterObserver {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NodeAtEndpoint {
+pub(crate) struct NodeIdAndEndpointIndex {
     pub(crate) node: u32,
     pub(crate) endpoint_index: usize,
 }
@@ -67,20 +67,20 @@ impl JepsenClusterObserver {
     }
 
     /// Returns the node that leads a shard: of several that say so the one in the highest term.
-    pub(crate) async fn find_leader(&self, shard: u32) -> Option<NodeAtEndpoint> {
+    pub(crate) async fn find_leader(&self, shard: u32) -> Option<NodeIdAndEndpointIndex> {
         self.find_by_role(shard, Role::Leader).await
     }
 
     /// Returns a node that follows whoever leads a shard, as far as nodes know, in the highest term.
-    pub(crate) async fn find_follower(&self, shard: u32) -> Option<NodeAtEndpoint> {
+    pub(crate) async fn find_follower(&self, shard: u32) -> Option<NodeIdAndEndpointIndex> {
         self.find_by_role(shard, Role::Follower).await
     }
 
-    async fn find_by_role(&self, shard: u32, role: Role) -> Option<NodeAtEndpoint> {
+    async fn find_by_role(&self, shard: u32, role: Role) -> Option<NodeIdAndEndpointIndex> {
         let views = self.fetch_views().await;
         let found = views.iter().filter_map(|(place, view)| {
             let seen = view.shards.iter().find(|it| it.id == shard && it.role == role)?;
-            Some((parse_term(&seen.term), NodeAtEndpoint { node: view.node?, endpoint_index: *place }))
+            Some((parse_term(&seen.term), NodeIdAndEndpointIndex { node: view.node?, endpoint_index: *place }))
         });
         found.max().map(|(_, found)| found)
     }
@@ -102,7 +102,7 @@ impl JepsenClusterObserver {
     }
 
     /// Returns whether every machine responds, all nodes but `out` are ready, and every shard has a leader.
-    pub(crate) async fn is_healthy(&self, out: usize) -> bool {
+    pub(crate) async fn is_healthy_with_nodes_down(&self, out: usize) -> bool {
         let views = self.fetch_views().await;
         let members: Vec<_> = views.iter().filter(|(_, view)| view.cluster.is_some()).collect();
         let is_ready = |view: &ClusterView| {
@@ -167,7 +167,11 @@ impl ReplicaHashPoller {
 
     /// Polls each shard until its replicas on these nodes have applied the same entry, or until timeout. Unresponsive
     /// ones are recorded. Returns the nodes polled.
-    pub(crate) async fn poll_until_converged(&self, observer: &JepsenClusterObserver, among: &[u32]) -> BTreeSet<u32> {
+    pub(crate) async fn record_hashes_until_caught_up(
+        &self,
+        observer: &JepsenClusterObserver,
+        among: &[u32],
+    ) -> BTreeSet<u32> {
         let mut asked = BTreeSet::new();
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         for (shard, voters) in observer.voters_by_shard().await {

@@ -18,13 +18,13 @@ use crate::workload::WorkloadProtocol;
 
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
-pub(crate) struct HarnessSetup {
+pub(crate) struct ProbedHostAndServerBinary {
     pub(crate) environment: JepsenEnvironmentKind,
-    pub(crate) support: HostFaultSupport,
+    pub(crate) support: UnsupportedFaultReasons,
     pub(crate) program: PathBuf,
 }
 
-impl HarnessSetup {
+impl ProbedHostAndServerBinary {
     pub(crate) fn why_unsupported(&self, nemesis: FaultKind) -> Option<String> {
         self.support.why_unsupported(nemesis, self.environment)
     }
@@ -35,14 +35,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The faults that this machine cannot inject, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostFaultSupport {
+pub(crate) struct UnsupportedFaultReasons {
     /// Why nodes cannot have namespaces and disks of their own.
     pub(crate) netns: Option<String>,
     /// Why a fault is unsupported even with those.
     pub(crate) faults: BTreeMap<FaultKind, String>,
 }
 
-impl HostFaultSupport {
+impl UnsupportedFaultReasons {
     pub(crate) fn why_unsupported(&self, nemesis: FaultKind, kind: JepsenEnvironmentKind) -> Option<String> {
         if nemesis.needs_fake_clock() {
             return clock::find_libfaketime().err().map(|missing| missing.to_string());
@@ -60,17 +60,17 @@ impl HostFaultSupport {
 
 /// Probes this machine by injecting each fault into two namespaces, two disks and a dummy process.
 /// Inside a container, installed tools prove little.
-pub(crate) fn probe_fault_support() -> HostFaultSupport {
+pub(crate) fn probe_fault_support() -> UnsupportedFaultReasons {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("this machine can make an event queue and a timer");
-    let mut found = HostFaultSupport::default();
+    let mut found = UnsupportedFaultReasons::default();
     if let Err(error) = runtime.block_on(probe_privileged_faults(&mut found)) {
         found.netns = Some(error.to_string());
     }
     found
 }
 
-async fn probe_privileged_faults(found: &mut HostFaultSupport) -> Result<(), TestEnvironmentError> {
+async fn probe_privileged_faults(found: &mut UnsupportedFaultReasons) -> Result<(), TestEnvironmentError> {
     if !rustix::process::geteuid().is_root() {
         return Err(TestEnvironmentError::new("needs root"));
     }
@@ -102,7 +102,7 @@ async fn probe_privileged_faults(found: &mut HostFaultSupport) -> Result<(), Tes
     removed.map_err(|error| env_error(&format!("{shown} stays"), error))
 }
 
-async fn try_each_fault(env: &TestEnvironment, found: &mut HostFaultSupport) {
+async fn try_each_fault(env: &TestEnvironment, found: &mut UnsupportedFaultReasons) {
     let mut note = |nemeses: &[FaultKind], tried: Result<(), TestEnvironmentError>| {
         if let Err(error) = tried {
             let why = error.to_string();
@@ -112,11 +112,11 @@ async fn try_each_fault(env: &TestEnvironment, found: &mut HostFaultSupport) {
     let (link, disk) = ([DirectedLink { from: 1, to: 2 }], &env.disks[0]);
     let cut = async {
         env.cut_links(&link).await?;
-        env.restore_links(&link).await.map(drop)
+        env.restore_links_count_dropped(&link).await.map(drop)
     };
     note(&[FaultKind::Partition], cut.await);
     let power = async {
-        disk.write_canary().map_err(|error| env_error("a disk cannot be written", error))?;
+        disk.write_unsynced_canary_file().map_err(|error| env_error("a disk cannot be written", error))?;
         match disk.cut_power().await?.canary_bytes {
             0 => Err(TestEnvironmentError::new("a disk that lost its power kept what was not synced")),
             _ => Ok(()),

@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
-use crate::checker::{CheckerFinding, CheckerResults, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerResults, CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
     BankAccount, FaultInterval, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
-    OperationHistory, collect_faults,
+    OperationHistory, collect_fault_intervals,
 };
 
 const STYLE: &str = include_str!("report.css");
@@ -20,7 +20,7 @@ pub(crate) fn render_html_report(
     results: &CheckerResults,
     run: &serde_json::Value,
 ) -> String {
-    let faults = collect_faults(history);
+    let faults = collect_fault_intervals(history);
     let word = results.verdict.as_str();
     let (summary, about) = (render_summary(history, &faults), render_run_info(run));
     let mut page = format!("<header class=\"{word}\"><h1>{word}</h1><p>{summary}</p>{about}</header>");
@@ -115,7 +115,7 @@ fn render_checker_results(results: &CheckerResults) -> String {
 fn render_violation(
     history: &OperationHistory,
     faults: &[FaultInterval],
-    finding: &CheckerFinding,
+    finding: &CheckerVerdictWithEvidence,
     found: &CounterExample,
 ) -> String {
     let key = found.key.as_ref().map_or_else(String::new, |key| format!("{}: ", escape_html(key)));
@@ -177,7 +177,8 @@ fn plot_throughput(history: &OperationHistory, faults: &[FaultInterval]) -> Stri
     }
     let per_second = 1e9 / width_ns as f64;
     let most = counts.values().flatten().max().copied().unwrap_or(1).max(1) as f64;
-    let mut plot = whole_run_plot(history, faults, PlotAxis::linear(most * per_second, |at| format!("{at:.0}/s")));
+    let mut plot =
+        empty_plot_with_fault_labels(history, faults, PlotAxis::linear(most * per_second, |at| format!("{at:.0}/s")));
     for (class, curve) in counts {
         // The last is what is left beyond the whole points.
         let points = curve.iter().zip(0..CURVE_POINTS);
@@ -196,7 +197,7 @@ fn plot_latencies(history: &OperationHistory, faults: &[FaultInterval]) -> Strin
         took.entry(end.time_ns / width_ns).or_default().push(one_us.max(10));
     }
     took.values_mut().for_each(|all| all.sort_unstable());
-    let mut plot = whole_run_plot(history, faults, PlotAxis::latency(10.0, 1e7));
+    let mut plot = empty_plot_with_fault_labels(history, faults, PlotAxis::log_latency_axis(10.0, 1e7));
     for (class, per_cent) in [("slowest", 100), ("p99", 99), ("p50", 50)] {
         let us = |all: &Vec<u64>| all[(all.len() - 1) * per_cent / 100] as f64;
         plot.draw_line(class, (0..CURVE_POINTS).map(|i| Some((ns_to_seconds(i * width_ns), us(took.get(&i)?)))));
@@ -221,7 +222,7 @@ fn plot_leaders(history: &OperationHistory, faults: &[FaultInterval]) -> Option<
     let names = seen.keys().enumerate().map(|(row, shard)| (row as f64 + 0.5, format!("s{shard}")));
     let count = seen.len() as f64;
     let mut plot =
-        plot_with_shaded_faults(0..history.last_ns, faults, PlotAxis::with_ticks(count..0.0, names), count * 22.0);
+        empty_plot_with_fault_bands(0..history.last_ns, faults, PlotAxis::with_ticks(count..0.0, names), count * 22.0);
     for (row, (shard, terms)) in seen.into_iter().enumerate() {
         for (term, (from_ns, until_ns)) in terms {
             let (span, row) = (ns_to_seconds(from_ns)..ns_to_seconds(until_ns), row_y_range(row));
@@ -255,7 +256,7 @@ fn plot_client_timelines(history: &OperationHistory, faults: &[FaultInterval]) -
     }
     let count = rows.len().max(1) as f64;
     let mut plot =
-        plot_with_shaded_faults(0..history.last_ns, faults, PlotAxis::with_ticks(count..0.0, []), count * 12.0);
+        empty_plot_with_fault_bands(0..history.last_ns, faults, PlotAxis::with_ticks(count..0.0, []), count * 12.0);
     for (operation, until_ns, row) in bars {
         draw_operation(&mut plot, history, operation, until_ns, row);
     }
@@ -276,7 +277,7 @@ fn plot_counter_example(
     let margin_ns = (until_ns - from_ns) / 20 + 1_000;
     let span_ns = from_ns.saturating_sub(margin_ns)..until_ns + 4 * margin_ns;
     let count = shown.len() as f64;
-    let mut plot = plot_with_shaded_faults(span_ns, faults, PlotAxis::with_ticks(count..0.0, []), count * 20.0);
+    let mut plot = empty_plot_with_fault_bands(span_ns, faults, PlotAxis::with_ticks(count..0.0, []), count * 20.0);
     for (row, operation) in shown.into_iter().enumerate() {
         // One that is open goes on.
         let is_open = operation.outcome.completion_type() == "info";
@@ -306,7 +307,7 @@ fn draw_operation(
 }
 
 /// Returns a plot of a span of time, in which the faults are shaded.
-fn plot_with_shaded_faults(span_ns: Range<u64>, faults: &[FaultInterval], y: PlotAxis, height: f64) -> Plot {
+fn empty_plot_with_fault_bands(span_ns: Range<u64>, faults: &[FaultInterval], y: PlotAxis, height: f64) -> Plot {
     let span = ns_to_seconds(span_ns.start)..ns_to_seconds(span_ns.end.max(span_ns.start + 1_000));
     let mut plot = Plot::new(PlotAxis::seconds(span.clone()), y, height);
     for fault in faults {
@@ -319,8 +320,8 @@ fn plot_with_shaded_faults(span_ns: Range<u64>, faults: &[FaultInterval], y: Plo
 }
 
 /// Returns a plot of the whole run, with the names of the faults at the top.
-fn whole_run_plot(history: &OperationHistory, faults: &[FaultInterval], y: PlotAxis) -> Plot {
-    let mut plot = plot_with_shaded_faults(0..history.last_ns, faults, y, 150.0);
+fn empty_plot_with_fault_labels(history: &OperationHistory, faults: &[FaultInterval], y: PlotAxis) -> Plot {
+    let mut plot = empty_plot_with_fault_bands(0..history.last_ns, faults, y, 150.0);
     for fault in faults {
         if 33.0 < plot.span_width_px(&fault_span_seconds(fault)) {
             plot.draw_text("name", ns_to_seconds(fault.from_ns), f64::INFINITY, &fault.name);

@@ -21,7 +21,7 @@ use serde_json::json;
 use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT};
 use steadfast_cli::client::Client;
 use steadfast_cli::client::token::Token;
-use steadfast_cli::launch::{ReadinessError, wait_until_ready};
+use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
 use tokio::time::{Instant, timeout};
 
 use crate::checker::CheckerSettings;
@@ -29,12 +29,12 @@ use crate::checker::coverage::JepsenCoverageMinimums;
 use crate::env::node::TestNodeProcess;
 use crate::env::{self, JepsenEnvironmentKind, JepsenEnvironmentSpec, TestEnvironment, TestEnvironmentError};
 use crate::history::HistoryRecorder;
-use crate::nemesis::driver::{FaultCounts, NemesisDriver};
-use crate::nemesis::inject::run_transfer_schedule;
+use crate::nemesis::driver::{FaultTriedAndEffectiveCounts, NemesisDriver};
+use crate::nemesis::inject::run_leader_transfer_schedule;
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, SPARE_MACHINES};
 use crate::observer::{JepsenClusterObserver, ReplicaHashPoller};
-use crate::probe::HarnessSetup;
+use crate::probe::ProbedHostAndServerBinary;
 use crate::workload::{
     self, CACHE_BYTES_MAX, JepsenNodeEndpoints, OkFailInfoCounters, WorkloadContext, WorkloadKind, WorkloadProtocol,
 };
@@ -79,7 +79,7 @@ pub(crate) struct TestRunOptions {
     pub(crate) workload: WorkloadKind,
     pub(crate) protocol: WorkloadProtocol,
     pub(crate) nemeses: Vec<FaultKind>,
-    pub(crate) setup: HarnessSetup,
+    pub(crate) setup: ProbedHostAndServerBinary,
     pub(crate) nodes: u32,
     pub(crate) shards: u32,
     pub(crate) concurrency: usize,
@@ -97,7 +97,7 @@ pub(crate) struct TestRunOptions {
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
     pub(crate) journal_commit_s: Option<u32>,
     /// The faults to follow, instead of drawing some.
-    pub(crate) schedule: Option<FaultSchedule>,
+    pub(crate) given_or_generated_schedule: Option<FaultSchedule>,
     /// The minimum coverage, in addition to what the options imply.
     pub(crate) minimums: JepsenCoverageMinimums,
     pub(crate) quiet: bool,
@@ -112,7 +112,7 @@ pub(crate) struct TestRunOutcome {
     pub(crate) info: u64,
     /// How often each kind of fault was attempted and took effect.
     #[serde(skip_deserializing)]
-    pub(crate) faults: BTreeMap<&'static str, FaultCounts>,
+    pub(crate) faults: BTreeMap<&'static str, FaultTriedAndEffectiveCounts>,
     /// Kinds of faults that could not be done here, and why.
     #[serde(skip_deserializing)]
     pub(crate) skipped: BTreeMap<&'static str, String>,
@@ -139,7 +139,7 @@ impl TestRunOutcome {
 
 impl TestRunOptions {
     /// Three nodes, ten seconds, no faults.
-    pub(crate) fn new(setup: HarnessSetup, workload: WorkloadKind, seed: u64, folder: PathBuf) -> Self {
+    pub(crate) fn new(setup: ProbedHostAndServerBinary, workload: WorkloadKind, seed: u64, folder: PathBuf) -> Self {
         Self {
             workload,
             protocol: workload.default_protocol(),
@@ -155,7 +155,7 @@ impl TestRunOptions {
             environment: Vec::new(),
             fault_free_start: FAULT_FREE_START,
             journal_commit_s: None,
-            schedule: None,
+            given_or_generated_schedule: None,
             minimums: JepsenCoverageMinimums::default(),
             quiet: true,
         }
@@ -166,9 +166,9 @@ impl TestRunOptions {
     }
 
     /// Returns the schedule that was asked for, or draws one.
-    fn schedule(&self, nemeses: &[FaultKind], nodes: u32, shards: u32) -> FaultSchedule {
+    fn given_or_generated_schedule(&self, nemeses: &[FaultKind], nodes: u32, shards: u32) -> FaultSchedule {
         let draw = || FaultSchedule::generate(nemeses, nodes, shards, self.time_ms(), self.seed);
-        self.schedule.clone().unwrap_or_else(draw)
+        self.given_or_generated_schedule.clone().unwrap_or_else(draw)
     }
 
     /// Returns the checker settings. Each requested kind of fault must take effect; several leader
@@ -178,7 +178,7 @@ impl TestRunOptions {
     fn checker_settings(&self, schedule: &FaultSchedule) -> CheckerSettings {
         let mut minima = self.minimums.clone();
         minima.faults.extend(self.nemeses.iter().map(|nemesis| (nemesis.name().to_owned(), 1)));
-        let mut decays = schedule.steps.iter().filter(|step| step.fault.name.corrupts_data());
+        let mut decays = schedule.steps.iter().filter(|step| step.fault.name.is_bit_flip_or_truncate());
         let first = decays.next();
         for step in decays.filter(|step| Some(step.fault.name) != first.map(|it| it.fault.name)) {
             minima.faults.remove(step.fault.name.name());
@@ -228,12 +228,12 @@ const DEGRADED_FINAL_READ_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutcome, TestRunError> {
     let mut outcome = TestRunOutcome { ours: true, ..TestRunOutcome::default() };
     let nemeses = supported_faults(options, &mut outcome);
-    let schedule = options.schedule(&nemeses, options.nodes, options.shards);
+    let schedule = options.given_or_generated_schedule(&nemeses, options.nodes, options.shards);
     let mut settings = write_schedule_and_settings(options, &schedule)?;
     let changes_members = schedule.fault_kinds().contains(&FaultKind::Membership);
     let spares = if changes_members { SPARE_MACHINES } else { 0 };
     let mut env = create_environment(options, &schedule, spares).await?;
-    let observer = create_cluster(&mut env, options.nodes, options.shards).await?;
+    let observer = start_and_init_cluster(&mut env, options.nodes, options.shards).await?;
     if options.workload.allows_eviction() {
         enable_eviction(&env).await?;
     }
@@ -259,17 +259,17 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         tokio::time::sleep(options.fault_free_start).await;
         let ends = Instant::now() + options.time;
         driver.run_schedule(&schedule).await?;
-        driver.wait_until(ends).await?;
+        driver.tick_active_faults_until(ends).await?;
         driver.heal_all().await?;
         let restless = driver.wait_for_membership_settled().await?;
-        let (left, observer, out) = surviving_nodes(&driver.testbed.env, &machines)?;
+        let (left, observer, out) = observer_for_surviving_nodes(&driver.testbed.env, &machines)?;
         let served = wait_healthy(&observer, out).await.filter(|_| restless.is_none());
         // Nodes being ready does not mean that every shard has served a client yet.
         tokio::time::sleep(options.fault_free_start).await;
         WorkloadKind::stop_clients(&shared, clients).await;
         print_progress(options.quiet, "all is healed; every key is read through every node");
         run_final_reads(options, &shared, served.is_some()).await;
-        let compared = compare.poll_until_converged(&observer, &left).await;
+        let compared = compare.record_hashes_until_caught_up(&observer, &left).await;
         Ok::<_, TestRunError>((served, compared, restless))
     };
     let (served, compared, restless) = tokio::select! {
@@ -310,7 +310,7 @@ fn client_machines(env: &TestEnvironment, founded: u32) -> Vec<JepsenNodeEndpoin
 }
 
 /// Returns the nodes that did not refuse to start, an observer of them, and how many refused.
-fn surviving_nodes(
+fn observer_for_surviving_nodes(
     env: &TestEnvironment,
     machines: &[JepsenNodeEndpoints],
 ) -> Result<(Vec<u32>, JepsenClusterObserver, usize), TestRunError> {
@@ -406,7 +406,7 @@ async fn tear_down_and_save(
         let id = node.config.id;
         if let Some(line) = &node.start_refusal {
             outcome.refused.push(format!("n{id} refused to go on, as it must: {line}"));
-        } else if !node.server.is_down() && !node.wait_for_shutdown().await {
+        } else if !node.server.is_down() && !node.wait_for_clean_exit_or_kill().await {
             outcome.ended.push(format!("n{id}: did not stop as it should when asked to"));
         }
         let ended = node.unexpected_exits.iter().map(|how| format!("n{id} ended by itself, {how}: see n{id}.log"));
@@ -449,7 +449,7 @@ fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), TestRunError
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts all nodes and makes a cluster of the first so many. The others wait.
-async fn create_cluster(
+async fn start_and_init_cluster(
     env: &mut TestEnvironment,
     count: u32,
     shards: u32,
@@ -466,8 +466,8 @@ async fn create_cluster(
     let servers: Vec<_> = env.nodes.iter().map(|node| &node.server).collect();
     match wait_until_ready(&servers, STARTUP_TIMEOUT, async || client.init(&request).await).await {
         Ok(_) => {}
-        Err(ReadinessError::TimedOut(error)) => return Err(cluster_error(&error)),
-        Err(ReadinessError::Exited) => {
+        Err(ServerStartupWaitError::TimedOut(error)) => return Err(cluster_error(&error)),
+        Err(ServerStartupWaitError::Exited) => {
             let mut nodes = env.nodes.iter_mut();
             let node = nodes.find_map(|node| node.reap_if_exited().then_some(node)).expect("one has exited");
             let (id, how, log) = (node.config.id, node.unexpected_exits.join(", "), node.server.log().display());
@@ -484,7 +484,7 @@ async fn create_cluster(
 /// Waits until all but `out` nodes serve. Returns how long that took, or `None` on timeout.
 async fn wait_healthy(observer: &JepsenClusterObserver, out: usize) -> Option<Duration> {
     let began = Instant::now();
-    let is_healthy = async || observer.is_healthy(out).await.then(|| began.elapsed()).ok_or(());
+    let is_healthy = async || observer.is_healthy_with_nodes_down(out).await.then(|| began.elapsed()).ok_or(());
     wait_until_ready(&[], STARTUP_TIMEOUT, is_healthy).await.ok()
 }
 
@@ -523,7 +523,7 @@ pub(crate) async fn run_on_existing_cluster(
     let shared = WorkloadContext::new(Arc::clone(&recorder), targets, prefix, options.seed, keys);
     let shared = shared.with_workload(options.workload, WorkloadProtocol::Http, options.token.clone());
     let shared = Arc::new(shared);
-    let schedule = options.schedule(&options.nemeses, nodes, shards);
+    let schedule = options.given_or_generated_schedule(&options.nemeses, nodes, shards);
     write_json(&options.folder.join(SCHEDULE_FILE), &json!(schedule))?;
     let mut settings = options.checker_settings(&schedule);
     write_json(&options.folder.join(SETTINGS_FILE), &json!(settings))?;
@@ -531,14 +531,14 @@ pub(crate) async fn run_on_existing_cluster(
     let worked = async {
         let clients = options.workload.spawn_clients(&shared, options.concurrency);
         let ends = Instant::now() + options.time;
-        let (tried, bit) = run_transfer_schedule(&schedule, &observer, &client, &recorder).await;
+        let (tried, bit) = run_leader_transfer_schedule(&schedule, &observer, &client, &recorder).await;
         if 0 < tried {
-            outcome.faults.insert(FaultKind::Transfer.name(), FaultCounts { tried, bit });
+            outcome.faults.insert(FaultKind::Transfer.name(), FaultTriedAndEffectiveCounts { tried, bit });
         }
         tokio::time::sleep_until(ends).await;
         WorkloadKind::stop_clients(&shared, clients).await;
         options.workload.run_final_reads(&shared).await;
-        compare.poll_until_converged(&observer, &ids).await
+        compare.record_hashes_until_caught_up(&observer, &ids).await
     };
     settings.minima.nodes = tokio::select! {
         biased;
@@ -604,11 +604,11 @@ async fn show_live_counts(quiet: bool, counts: &OkFailInfoCounters) -> std::conv
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::probe::HostFaultSupport;
+    use crate::probe::UnsupportedFaultReasons;
 
     fn required_coverage(nemeses: &[FaultKind], seconds: u64) -> JepsenCoverageMinimums {
-        let (support, program) = (HostFaultSupport::default(), "/nowhere".into());
-        let setup = HarnessSetup { environment: JepsenEnvironmentKind::Local, support, program };
+        let (support, program) = (UnsupportedFaultReasons::default(), "/nowhere".into());
+        let setup = ProbedHostAndServerBinary { environment: JepsenEnvironmentKind::Local, support, program };
         let options = TestRunOptions::new(setup, WorkloadKind::Set, 1, "/nowhere".into());
         let options = TestRunOptions { nemeses: nemeses.to_vec(), shards: 1, ..options };
         let usable: Vec<_> = nemeses.iter().copied().filter(|it| !it.needs_private_disk()).collect();

@@ -33,7 +33,9 @@ fn memory_use_does_not_grow_with_snapshot_size() {
         tally.add_chunk(&chunk);
         writer.write_chunk(&chunk).expect("room on the disk");
     }
-    writer.publish(&tally.to_manifest(group, position, bytes::Bytes::new())).expect("it is whole");
+    writer
+        .publish_and_report_if_verified(&tally.to_manifest(group, position, bytes::Bytes::new()))
+        .expect("it is whole");
     let written = peak_memory_bytes() - before;
     assert!(written < MEMORY_BYTES_MAX, "writing took {} MiB", written >> 20);
     verify_snapshot(&mut *store.open_reader(group, position).expect("it is there")).expect("it is whole");

@@ -63,7 +63,7 @@ struct RecentDenials {
 
 /// A change in progress. It is logged on drop, so also if its client disconnects.
 #[derive(Debug)]
-pub(crate) struct AuditedChange<'a> {
+pub(crate) struct AuditOnDropGuard<'a> {
     audit: &'a AuditLog,
     actor: &'a AuditActor,
     action: String,
@@ -94,8 +94,8 @@ impl AuditLog {
         Ok(Self { file: Some(queue), refusals: Mutex::default() })
     }
 
-    pub(crate) fn begin_change<'a>(&'a self, actor: &'a AuditActor, action: String) -> AuditedChange<'a> {
-        AuditedChange { audit: self, actor, action, outcome: "unknown", detail: None }
+    pub(crate) fn begin_change<'a>(&'a self, actor: &'a AuditActor, action: String) -> AuditOnDropGuard<'a> {
+        AuditOnDropGuard { audit: self, actor, action, outcome: "unknown", detail: None }
     }
 
     pub(super) fn record_access_denied(&self, actor: &AuditActor, denied: &AccessDenied) {
@@ -111,7 +111,8 @@ impl AuditLog {
         let mut refusals = self.lock_denials();
         // Under the lock, so that the times come in order.
         let time_ms = SystemClock.wall_ms();
-        let counted = refusals.record(DenialRecord { time_ms, actor: actor.clone(), reason, action });
+        let counted =
+            refusals.record_and_throttle_logging(DenialRecord { time_ms, actor: actor.clone(), reason, action });
         drop(refusals);
         if let Some(skipped) = counted {
             let fields = json!({ "action": action, "reason": reason, "skipped": skipped });
@@ -125,7 +126,7 @@ impl AuditLog {
     }
 
     /// Clears the recent denials. The log file is unaffected.
-    pub(crate) fn clear_recent(&self) {
+    pub(crate) fn clear_recent_denials(&self) {
         self.lock_denials().recent.clear();
     }
 
@@ -154,7 +155,7 @@ impl AuditLog {
 
 impl RecentDenials {
     /// Counts a denial. If it is to be logged, returns how many before it were suppressed.
-    fn record(&mut self, refused: DenialRecord) -> Option<u64> {
+    fn record_and_throttle_logging(&mut self, refused: DenialRecord) -> Option<u64> {
         if self.second != refused.time_ms / 1_000 {
             (self.second, self.written) = (refused.time_ms / 1_000, 0);
         }
@@ -169,7 +170,7 @@ impl RecentDenials {
     }
 }
 
-impl Drop for AuditedChange<'_> {
+impl Drop for AuditOnDropGuard<'_> {
     fn drop(&mut self) {
         let fields = json!({ "action": self.action, "outcome": self.outcome, "detail": self.detail });
         self.audit.write_event("change", self.actor, &fields);
@@ -187,8 +188,14 @@ mod tests {
     #[test]
     fn denial_logging_is_rate_limited() {
         let (mut refusals, actor) = (RecentDenials::default(), AuditActor::unknown([127, 0, 0, 1].into()));
-        let mut count =
-            |time_ms| refusals.record(DenialRecord { time_ms, actor: actor.clone(), reason: "auth", action: "AUTH" });
+        let mut count = |time_ms| {
+            refusals.record_and_throttle_logging(DenialRecord {
+                time_ms,
+                actor: actor.clone(),
+                reason: "auth",
+                action: "AUTH",
+            })
+        };
         assert_eq!((1_000..2_000).filter_map(&mut count).count(), 20);
         assert_eq!([count(2_000), count(2_001)], [Some(980), Some(0)]);
         assert_eq!(refusals.recent.len(), RECENT_MAX);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_state::entry::access::{RoleGrant, UserDirectory, UserRecord, UserToken};
+use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 use tokio::time::Instant;
 
@@ -16,7 +16,7 @@ use super::{Authenticator, DEFAULT_USER, secret};
 /// A change. Not `Debug`, because it contains passwords.
 pub(crate) enum AclChange<'a> {
     /// Creates or replaces a role.
-    SetRole(&'a str, RoleGrant),
+    SetRole(&'a str, RolePermissions),
     DeleteRole(&'a str),
     /// Changes a user, creating it without any rights if it is new.
     SetUser {
@@ -47,7 +47,7 @@ pub(crate) enum AclUserEdit {
     /// Takes everything away: secrets, roles and rights.
     Reset,
     /// Changes what it is granted besides its roles.
-    EditGrant(Box<dyn Fn(&mut RoleGrant) + Send + Sync>),
+    EditGrant(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
 }
 
 /// Why a change failed or has an unknown outcome.
@@ -79,7 +79,7 @@ impl Authenticator {
             let mut users = UserDirectory::clone(&before);
             self.apply_change(edit, &mut users, node.wall_ms()).await?;
             validate_users(&users)?;
-            if users == *before || node.replace_users(users.clone(), deadline).await? {
+            if users == *before || node.compare_and_set_users(users.clone(), deadline).await? {
                 return Ok(users);
             }
         }
@@ -127,7 +127,7 @@ impl Authenticator {
             }
             AclChange::AddToken { user, ref token, overlap_ms } => {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
-                add_token(user, token, overlap_ms, now_ms)?;
+                add_or_rotate_token(user, token, overlap_ms, now_ms)?;
             }
             AclChange::RevokeToken { user, token } => {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
@@ -163,7 +163,7 @@ impl Authenticator {
     }
 }
 
-fn add_token(
+fn add_or_rotate_token(
     user: &mut UserRecord,
     token: &UserToken,
     overlap_ms: Option<u64>,
@@ -220,7 +220,7 @@ fn validate_name(name: &str) -> Result<String, AclChangeError> {
 
 /// Parses a prefix, with an optional trailing star. All keys are `*`, never an empty string, which
 /// is usually an unset variable.
-pub(crate) fn parse_prefix(text: &str) -> Result<String, AclChangeError> {
+pub(crate) fn parse_acl_prefix_pattern(text: &str) -> Result<String, AclChangeError> {
     let prefix = text.strip_suffix('*').unwrap_or(text);
     let why = match () {
         () if text.is_empty() => "a prefix is empty; all keys are `*`",

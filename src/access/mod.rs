@@ -80,12 +80,12 @@ impl ClientLogin {
 
     /// Whether its user is still there and enabled, and its secret still valid.
     pub(crate) fn is_valid(&self) -> bool {
-        self.node.caller_rights().is_ok()
+        self.node.caller_rights_if_restricted().is_ok()
     }
 }
 
 /// Whether the node has no secrets configured, so credentials cannot be checked.
-pub(crate) fn has_no_secrets(node: &Node) -> bool {
+pub(crate) fn has_no_token_or_users(node: &Node) -> bool {
     !node.token().is_set() && !node.users().is_ok_and(|users| !users.users.is_empty())
 }
 

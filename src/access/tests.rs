@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use steadfast_raft::transport::token::ClusterToken;
-use steadfast_state::entry::access::RoleGrant;
+use steadfast_state::entry::access::RolePermissions;
 use steadfast_state::permissions::RequiredAccess;
 use tokio::time::{Instant, advance};
 
@@ -24,13 +24,13 @@ pub(crate) fn run_with_users(shards: u32, test: impl AsyncFnOnce(Node, Arc<Authe
     with_node_and_token(shards, ClusterToken::new(TOKEN.as_bytes()).unwrap(), async |node| {
         let gate = Arc::new(Authenticator::new(AuditLog::default()));
         let list = |it: &str| vec![it.to_owned()];
-        let all = RoleGrant { commands: list("+@all"), ..RoleGrant::default() };
-        let owner = |it| RoleGrant { write: list(it), watch: list(it), channels: list(it), ..all.clone() };
+        let all = RolePermissions { commands: list("+@all"), ..RolePermissions::default() };
+        let owner = |it| RolePermissions { write: list(it), watch: list(it), channels: list(it), ..all.clone() };
         for (name, grant) in [
-            ("reader", RoleGrant { read: list("app:"), ..all.clone() }),
+            ("reader", RolePermissions { read: list("app:"), ..all.clone() }),
             ("other", owner("other:")),
             ("writer", owner("app:")),
-            ("admin", RoleGrant { is_admin: true, ..RoleGrant::default() }),
+            ("admin", RolePermissions { is_admin: true, ..RolePermissions::default() }),
         ] {
             let user = set_user_change(name, AclUserEdit::Roles([name.to_owned()].into()));
             for change in [AclChange::SetRole(name, grant), user, add_token_change(name, name, None)] {

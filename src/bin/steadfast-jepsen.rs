@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use steadfast_cli::command::tool::ExternalToolCliArgs;
+use steadfast_cli::command::tool::ToolSubcommandAndGlobalArgs;
 use steadfast_jepsen::command::{ABOUT, HELP, JepsenCommand};
 
 fn main() -> ExitCode {
-    let ExternalToolCliArgs { globals, command, names_endpoints, .. } =
-        ExternalToolCliArgs::<JepsenCommand>::parse_or_exit("jepsen", ABOUT, HELP);
+    let ToolSubcommandAndGlobalArgs { globals, command, names_endpoints, .. } =
+        ToolSubcommandAndGlobalArgs::<JepsenCommand>::parse_or_exit("jepsen", ABOUT, HELP);
     // Only endpoints from the command line: a cluster named by the environment is not meant.
     command.run(&globals, names_endpoints.then_some(&globals.endpoints))
 }

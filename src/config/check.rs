@@ -116,7 +116,7 @@ impl ConfigLayer {
             "256MiB; memory_max limits only the data",
         )?;
         let memory_limit_bytes = limit.into_iter().chain(container_bytes).min();
-        let settings = self.node_settings(memory_limit_bytes)?;
+        let settings = self.validated_node_tuning(memory_limit_bytes)?;
         let seeds = parse_seeds(&self.seeds.unwrap_or_default())?;
         let zone = self.zone.map(validate_zone).transpose()?;
         let data = self.data.filter(|path| !path.as_os_str().is_empty());
@@ -166,7 +166,7 @@ impl ConfigLayer {
     }
 
     /// Checks the timers, sizes and bounds.
-    fn node_settings(&self, limit_bytes: Option<u64>) -> Result<NodeTuning, ConfigError> {
+    fn validated_node_tuning(&self, limit_bytes: Option<u64>) -> Result<NodeTuning, ConfigError> {
         let default = NodeTuning::default();
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let number = |set: Option<IntegerSetting>, default: u64| set.map_or(default, |IntegerSetting(number)| number);
@@ -303,7 +303,7 @@ fn parse_seeds(texts: &[String]) -> Result<Vec<PeerAddress>, ConfigError> {
         let allowed = format!("at most {} are allowed; one is enough", limits::NODES_MAX);
         return Err(refuse(&format!("{} addresses", texts.len()), allowed));
     }
-    let address = |text: &str| match parse_host_port(text) {
+    let address = |text: &str| match validate_host_port_and_get_ip(text) {
         Ok(_) => Ok(PeerAddress(text.to_owned())),
         Err(why) => Err(refuse(text, format!("{why} (a node's peer address)"))),
     };
@@ -318,7 +318,7 @@ fn parse_advertise_address(
 ) -> Result<PeerAddress, ConfigError> {
     let text = set.map_or_else(|| listen.to_string(), str::to_owned);
     let refuse = |allowed: String| ConfigError::InvalidValue { key, value: text.clone(), allowed };
-    let ip = parse_host_port(&text).map_err(|why| refuse(format!("{why}, as others reach this node")))?;
+    let ip = validate_host_port_and_get_ip(&text).map_err(|why| refuse(format!("{why}, as others reach this node")))?;
     if ip.is_some_and(|ip| ip.to_canonical().is_unspecified()) {
         let flag = key.replace('_', "-");
         return Err(refuse(format!(
@@ -330,7 +330,7 @@ fn parse_advertise_address(
 }
 
 /// Validates `host:port`. Returns the IP address unless the host is a name.
-fn parse_host_port(text: &str) -> Result<Option<IpAddr>, &'static str> {
+fn validate_host_port_and_get_ip(text: &str) -> Result<Option<IpAddr>, &'static str> {
     let shape = "it must be HOST:PORT, such as db1.example:7401";
     let (host, port) = text.rsplit_once(':').ok_or(shape)?;
     if !matches!(port.parse::<u16>(), Ok(1..)) || port.starts_with('+') {

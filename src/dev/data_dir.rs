@@ -10,7 +10,7 @@ use steadfast_cli::client::curl::quoted;
 use steadfast_cli::launch::ScratchDir;
 
 use super::flags::DevFlags;
-use super::node::DevCredentials;
+use super::node::DevTokenAndCertPaths;
 use super::terminal::program_name;
 
 /// The file in a persistent directory that describes its cluster.
@@ -60,7 +60,7 @@ impl DevDirectory {
         matches!(self, Self::Persistent(_))
     }
 
-    pub(super) fn restart_command(&self, access: &DevCredentials) -> String {
+    pub(super) fn restart_command(&self, access: &DevTokenAndCertPaths) -> String {
         let word = |path: &Path| quoted(&path.display().to_string());
         let token = access.token_file.as_deref().map(|file| format!(" --token-file {}", word(file)));
         let token = token.unwrap_or_default();
@@ -77,7 +77,7 @@ pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Res
         base_port: flags.base_port.unwrap_or(7300),
     };
     let Some(path) = &flags.data else {
-        let scratch = ScratchDir::create(Command::new(program).arg("dev-scratch"))
+        let scratch = ScratchDir::create_via_cleanup_process(Command::new(program).arg("dev-scratch"))
             .context("cannot create a temporary directory; nothing was started. Choose a directory with --data")?;
         return Ok((DevDirectory::Temporary(scratch), asked));
     };
@@ -122,6 +122,6 @@ fn check_flags_match(path: &Path, flags: &DevFlags, there: DevTopology) -> Resul
 }
 
 /// Holds a temporary directory until standard input closes.
-pub(crate) fn hold_scratch_dir() -> anyhow::Result<()> {
-    Ok(ScratchDir::hold_until_stdin_closes(&std::env::temp_dir(), "steadfast-dev")?)
+pub(crate) fn hold_temp_dir_until_stdin_eof() -> anyhow::Result<()> {
+    Ok(ScratchDir::create_then_delete_on_eof(&std::env::temp_dir(), "steadfast-dev")?)
 }

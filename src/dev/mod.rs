@@ -35,10 +35,10 @@ mod signals;
 mod startup;
 mod terminal;
 
-pub(crate) use data_dir::{DevDirectoryError, hold_scratch_dir};
+pub(crate) use data_dir::{DevDirectoryError, hold_temp_dir_until_stdin_eof};
 
 pub(crate) use flags::{DevFlags, HELP};
-use node::DevCredentials;
+use node::DevTokenAndCertPaths;
 use signals::DevSignals;
 use terminal::print_line;
 
@@ -56,8 +56,8 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
     // The printed commands may be pasted in another directory.
     let token_file = client.token_file.as_deref().map(std::path::absolute).transpose()?;
     let certificates = flags.tls.then(|| DevClusterCertificates::create(&place.path().join("certs")));
-    let access = &DevCredentials { token_file, certificates: certificates.transpose()? };
-    let mut nodes = startup::create_nodes(&place, shape, &program, access)?;
+    let access = &DevTokenAndCertPaths { token_file, certificates: certificates.transpose()? };
+    let mut nodes = startup::prepare_unstarted_cluster(&place, shape, &program, access)?;
     let raised = tokio::select! {
         raised = startup::start_cluster(&mut nodes, shape) => raised?,
         name = signals.shutdown.recv() => {

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use steadfast_cli::launch::{RedisPorts, ServerProcess, is_port_free, node_start_args};
+use steadfast_cli::launch::{RedisPlainAndClusterAddrs, ServerProcess, is_port_free, node_start_args};
 
 use crate::certs::DevClusterCertificates;
 
@@ -19,7 +19,7 @@ const DEFAULT_ENV: [(&str, &str); 2] = [
 
 /// Credentials for clients and for peers.
 #[derive(Debug)]
-pub(super) struct DevCredentials {
+pub(super) struct DevTokenAndCertPaths {
     pub(super) token_file: Option<PathBuf>,
     pub(super) certificates: Option<DevClusterCertificates>,
 }
@@ -30,7 +30,7 @@ pub(super) struct DevNode {
     pub(super) endpoint: String,
     http: SocketAddr,
     pub(super) peer: SocketAddr,
-    pub(super) redis: RedisPorts,
+    pub(super) redis: RedisPlainAndClusterAddrs,
     pub(super) process: ServerProcess,
     command: Command,
     /// How it last ended, unless it was killed.
@@ -38,9 +38,9 @@ pub(super) struct DevNode {
 }
 
 impl DevNode {
-    pub(super) fn new(id: u16, place: &Path, base_port: u16, program: &Path, access: &DevCredentials) -> Self {
+    pub(super) fn new(id: u16, place: &Path, base_port: u16, program: &Path, access: &DevTokenAndCertPaths) -> Self {
         let at = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + offset + id));
-        let (http, peer, redis) = (at(0), at(100), RedisPorts { any: at(200), cluster: at(300) });
+        let (http, peer, redis) = (at(0), at(100), RedisPlainAndClusterAddrs { any: at(200), cluster: at(300) });
         let mut command = Command::new(program);
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
@@ -58,7 +58,7 @@ impl DevNode {
     }
 
     /// Names its ports that are already in use.
-    pub(super) fn ports_in_use(&self) -> impl Iterator<Item = String> {
+    pub(super) fn describe_port_conflicts(&self) -> impl Iterator<Item = String> {
         let ports = [
             (self.http, "clients"),
             (self.peer, "its peers"),
@@ -76,7 +76,7 @@ impl DevNode {
     }
 
     /// Returns a message if it exited on its own.
-    pub(super) fn reap(&mut self) -> Option<String> {
+    pub(super) fn reap_and_describe_exit(&mut self) -> Option<String> {
         let exit = self.process.reap()?;
         self.exit = Some(exit);
         let (id, log, tail) = (self.id, self.process.log().display(), self.process.log_tail());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use steadfast_cli::launch::ServerProcess;
 use steadfast_cli::output::style::{OutputFormat, TerminalStyle};
-use steadfast_cli::output::{CliOutput, ClusterReport, ClusterWaitGoal};
+use steadfast_cli::output::{CliCommandResult, ClusterReport, ClusterWaitGoal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::node::DevNode;
@@ -84,7 +84,7 @@ pub(super) async fn run_interactive(nodes: &mut DevCluster, signals: &mut DevSig
                 return;
             }
             _ = signals.child.recv() => {
-                if let Some(ended) = nodes.reap() {
+                if let Some(ended) = nodes.reap_and_describe_exits() {
                     print_line(&format!("{ended}\n{next}"));
                 }
             }
@@ -126,7 +126,9 @@ async fn run_key_command(
     }
     let led = Some(DevClusterRecoveryTimer { since: Instant::now(), goal: ClusterWaitGoal::Leader });
     match wish {
-        DevHotkeyCommand::Kill => inject_fault(nodes, chosen, ServerProcess::kill, "killed").await.and(led),
+        DevHotkeyCommand::Kill => {
+            fault_chosen_or_top_leader(nodes, chosen, ServerProcess::kill, "killed").await.and(led)
+        }
         DevHotkeyCommand::Freeze => {
             let frozen = |node: &&mut DevNode| node.process.is_paused() && chosen.is_none_or(|id| id == node.id);
             if let Some(node) = nodes.nodes.iter_mut().find(frozen) {
@@ -134,9 +136,9 @@ async fn run_key_command(
                 print_line(&format!("node {} resumed", node.id));
                 return Some(DevClusterRecoveryTimer { since: Instant::now(), goal: ClusterWaitGoal::Healthy });
             }
-            inject_fault(nodes, chosen, ServerProcess::pause, "paused").await.and(led)
+            fault_chosen_or_top_leader(nodes, chosen, ServerProcess::pause, "paused").await.and(led)
         }
-        DevHotkeyCommand::Restart => restart_nodes(nodes, chosen),
+        DevHotkeyCommand::Restart => start_down_nodes(nodes, chosen),
         DevHotkeyCommand::Status => {
             print_status(nodes, no_color).await;
             None
@@ -150,7 +152,7 @@ async fn run_key_command(
 
 /// Kills or pauses the chosen node, or the one that leads the most shards. Returns its id if shards
 /// lost their leader.
-async fn inject_fault(
+async fn fault_chosen_or_top_leader(
     nodes: &mut DevCluster,
     chosen: Option<u16>,
     harm: impl Fn(&mut ServerProcess),
@@ -176,7 +178,7 @@ async fn inject_fault(
 }
 
 /// Starts what is down: the chosen node, or all.
-fn restart_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<DevClusterRecoveryTimer> {
+fn start_down_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<DevClusterRecoveryTimer> {
     let wanted = |node: &&mut DevNode| node.process.is_down() && chosen.is_none_or(|id| id == node.id);
     let mut some = false;
     for node in nodes.nodes.iter_mut().filter(wanted) {
@@ -197,7 +199,7 @@ fn restart_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<DevClust
 async fn print_status(nodes: &DevCluster, no_color: bool) {
     let report = nodes.collect_report().await;
     let mut text = Vec::new();
-    let output = CliOutput::Status(report);
+    let output = CliCommandResult::Status(report);
     // Writing to a vector does not fail.
     drop(output.write(OutputFormat::Table, TerminalStyle::for_stdout(no_color), &mut text));
     print_line(String::from_utf8_lossy(&text).trim_end());

@@ -11,12 +11,12 @@ use steadfast_cli::client::token::{TOKEN_FILE_ENV, Token};
 use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::launch::{ReadinessError, wait_until_ready};
+use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
 use steadfast_cli::output::{ClusterReport, ClusterWaitGoal};
 use tokio::time::Instant;
 
 use super::data_dir::{DevDirectory, DevTopology};
-use super::node::{DevCredentials, DevNode};
+use super::node::{DevNode, DevTokenAndCertPaths};
 use super::terminal::program_name;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,8 +44,8 @@ impl DevCluster {
     }
 
     /// Reaps nodes that exited by themselves and returns messages about them.
-    pub(super) fn reap(&mut self) -> Option<String> {
-        let all: Vec<_> = self.nodes.iter_mut().filter_map(DevNode::reap).collect();
+    pub(super) fn reap_and_describe_exits(&mut self) -> Option<String> {
+        let all: Vec<_> = self.nodes.iter_mut().filter_map(DevNode::reap_and_describe_exit).collect();
         if all.is_empty() { None } else { Some(all.concat().trim_end().to_owned()) }
     }
 
@@ -53,27 +53,27 @@ impl DevCluster {
         &self,
         deadline: Instant,
         probe: impl AsyncFnMut() -> Result<T, E>,
-    ) -> Result<T, ReadinessError<E>> {
+    ) -> Result<T, ServerStartupWaitError<E>> {
         let processes: Vec<_> = self.nodes.iter().map(|node| &node.process).collect();
         wait_until_ready(&processes, deadline - Instant::now(), probe).await
     }
 
     fn startup_exit_error(&mut self) -> anyhow::Error {
-        let exits = self.reap().unwrap_or_default();
+        let exits = self.reap_and_describe_exits().unwrap_or_default();
         anyhow!("{exits}\nthe cluster did not start; all nodes are stopped")
     }
 }
 
 /// Checks the ports and makes the nodes, which do not run yet.
-pub(super) fn create_nodes(
+pub(super) fn prepare_unstarted_cluster(
     place: &DevDirectory,
     shape: DevTopology,
     program: &Path,
-    access: &DevCredentials,
+    access: &DevTokenAndCertPaths,
 ) -> anyhow::Result<DevCluster> {
     let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access);
     let each: Vec<_> = (1..=shape.nodes).map(make).collect();
-    let taken: Vec<_> = each.iter().flat_map(DevNode::ports_in_use).collect();
+    let taken: Vec<_> = each.iter().flat_map(DevNode::describe_port_conflicts).collect();
     if !taken.is_empty() {
         let verb = if taken.len() == 1 { "is" } else { "are" };
         bail!(
@@ -113,10 +113,10 @@ pub(super) async fn start_cluster(
     };
     let is_new = match nodes.wait_until(deadline, init).await {
         Ok(Ok(response)) => response.founded,
-        Ok(Err(error)) | Err(ReadinessError::TimedOut(error)) => {
+        Ok(Err(error)) | Err(ServerStartupWaitError::TimedOut(error)) => {
             return Err(error).context("cannot bootstrap the cluster");
         }
-        Err(ReadinessError::Exited) => return Err(nodes.startup_exit_error()),
+        Err(ServerStartupWaitError::Exited) => return Err(nodes.startup_exit_error()),
     };
     let report = wait_until(nodes, deadline, "the cluster is healthy", |it| {
         // The data shards plus the meta shard.
@@ -138,8 +138,8 @@ async fn wait_until(
     };
     match nodes.wait_until(deadline, probe).await {
         Ok(report) => Ok(report),
-        Err(ReadinessError::Exited) => Err(nodes.startup_exit_error()),
-        Err(ReadinessError::TimedOut(missing)) => {
+        Err(ServerStartupWaitError::Exited) => Err(nodes.startup_exit_error()),
+        Err(ServerStartupWaitError::TimedOut(missing)) => {
             let tail = |DevNode { process, .. }: &DevNode| {
                 format!("\nthe end of {}:\n{}", process.log().display(), process.log_tail())
             };
@@ -153,7 +153,7 @@ pub(super) fn welcome_message(
     nodes: &DevCluster,
     raised: &DevClusterStartupReport,
     place: &DevDirectory,
-    access: &DevCredentials,
+    access: &DevTokenAndCertPaths,
 ) -> String {
     let program = program_name();
     let path = place.path().display();

@@ -8,12 +8,12 @@ use steadfast_raft::service::Node;
 use super::capacity::HttpResourceBudgets;
 use super::metrics::HttpMetrics;
 use crate::access::{Authenticator, ClientLogin};
-use crate::listener::{ConnectionState, DrainSignal};
+use crate::listener::{ConnectionTableEntry, DrainSignal};
 use crate::tls::TlsContext;
 
 /// The state of the HTTP port. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct HttpApp {
+pub(crate) struct HttpSharedState {
     pub(super) node: Node,
     /// Who sent the current request, if it needed a login.
     pub(super) login: Option<Arc<ClientLogin>>,
@@ -27,7 +27,7 @@ pub(crate) struct HttpApp {
 
 #[derive(Debug)]
 pub(super) struct HttpConnectionContext {
-    pub(super) client: Arc<ConnectionState>,
+    pub(super) client: Arc<ConnectionTableEntry>,
     /// Signals that the node is stopping or the client has half-closed.
     pub(super) draining: DrainSignal,
     /// Signals only that the node is stopping.

@@ -16,7 +16,7 @@ use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAcces
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::body;
 use super::problem::ErrorCode;
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
@@ -30,7 +30,7 @@ struct AuditDetail(String);
 
 /// Authenticates a request. `None`: no login is required.
 pub(super) async fn authenticate(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     route: Option<&HttpRoute>,
     headers: &HeaderMap,
@@ -43,7 +43,7 @@ pub(super) async fn authenticate(
     {
         return Ok(Some(Arc::clone(login)));
     }
-    if header.is_empty() && !app.node.token().is_set() || access::has_no_secrets(&app.node) {
+    if header.is_empty() && !app.node.token().is_set() || access::has_no_token_or_users(&app.node) {
         return Ok(None);
     }
     let Some((name, secret)) = parse_authorization(header) else {
@@ -84,8 +84,8 @@ pub(super) fn add_basic_challenge(node: &Node, response: &mut Response) {
 }
 
 /// Handles an admin route and records changes in the audit log.
-pub(super) async fn handle_admin_route(
-    app: &HttpApp,
+pub(super) async fn authorize_and_audit_admin_call(
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     login: &ClientLogin,
     route: &HttpRoute,
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
     use crate::access::edit::{AclChange, AclUserEdit};
     use crate::access::tests::{CALLERS, allowed_callers, change_acl, check_permissions_doc, set_user_change};
-    use crate::http::fixture::{HttpTestConnection, with_connection};
+    use crate::http::fixture::{HttpTestConnection, run_test_on_in_memory_http};
     use crate::http::router::respond;
     use crate::http::routes::ROUTES;
 
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn every_http_route_enforces_its_declared_permissions() {
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             let mut table = Vec::new();
             for route in ROUTES {
                 let (name, (query, body)) = (format!("{} {}", route.method, route.path), example_request(route));
@@ -184,8 +184,8 @@ mod tests {
                     let refusal = if caller.is_some() { 403 } else { 401 };
                     *seen = response.status() != refusal && failed.is_none_or(|count| count == "0");
                 }
-                assert_eq!(seen, allowed_callers(route.access), "{line}");
-                table.push((format!("{:?}", route.access).to_lowercase(), name, seen));
+                assert_eq!(seen, allowed_callers(route.with_metric_label_and_access), "{line}");
+                table.push((format!("{:?}", route.with_metric_label_and_access).to_lowercase(), name, seen));
             }
             check_permissions_doc("HTTP routes", table);
         });
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn lists_exports_and_conditions_reveal_no_forbidden_key() {
-        with_connection(3, async |connection| {
+        run_test_on_in_memory_http(3, async |connection| {
             for key in ["a-secret", "app:1", "app:2", "b-secret", "other:1", "z-secret"] {
                 connection.request_text("admin", &format!("PUT /v1/kv/{key}"), "v").await;
             }
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn an_admin_deleted_before_its_body_arrives_changes_nothing() {
-        with_connection(1, async |HttpTestConnection { app, caller }| {
+        run_test_on_in_memory_http(1, async |HttpTestConnection { app, caller }| {
             let late = Arc::clone(app);
             let body = axum::body::Body::from_stream(futures_util::stream::once(async move {
                 change_acl(&late.authenticator, &late.node, &AclChange::DeleteUser("admin")).await.map(|_| "{}")
@@ -254,7 +254,7 @@ mod tests {
             }
             text
         }
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             connection.app.node.set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
             let mut watch = connection.send_request(Some("writer"), "GET /v1/watch", "").await;
             let mut messages = connection.send_request(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;

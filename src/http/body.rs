@@ -77,7 +77,7 @@ where
 impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
     /// Discards the rest and returns whether the end was reached. A client that `waits` for
     /// `100 Continue` must not get one now.
-    pub(super) async fn drain(mut self, waits: bool) -> bool {
+    pub(super) async fn try_discard_rest(mut self, waits: bool) -> bool {
         if (waits && !self.is_begun) || DRAIN_BYTES_MAX < self.body.size_hint().lower() {
             return false;
         }
@@ -167,16 +167,16 @@ pub(super) async fn read_empty_body(
     example: &str,
     deadline: Instant,
 ) -> Result<(), Box<Problem>> {
-    check_length(headers, EMPTY_BYTES_MAX)?;
+    check_length_and_encoding(headers, EMPTY_BYTES_MAX)?;
     let body = read_body(body, EMPTY_BYTES_MAX, deadline).await?;
     if body.is_empty() {
         return Ok(());
     }
     require_json_type(headers, example)?;
-    check_empty_body(&body, example)
+    require_empty_json_object(&body, example)
 }
 
-fn check_empty_body(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
+fn require_empty_json_object(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
     match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body) {
         Ok(asked) if asked.is_empty() => Ok(()),
         Ok(_) | Err(_) => Err(ErrorCode::BadJson.with_hint("this request takes no fields in its body", example)),
@@ -185,7 +185,7 @@ fn check_empty_body(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
 
 /// Rejects an encoded body (such as gzip): the encoding would not be stored, so readers would get
 /// the wrong bytes.
-pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+pub(super) fn reject_content_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let is_plain = |coding: &[u8]| {
         let coding = coding.trim_ascii();
         coding.is_empty() || coding.eq_ignore_ascii_case(b"identity")
@@ -199,8 +199,8 @@ pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 
 /// Rejects a body by its headers, as encoded or too long, so a client that waits for `100 Continue`
 /// never sends it.
-pub(super) fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), Box<Problem>> {
-    check_encoding(headers)?;
+pub(super) fn check_length_and_encoding(headers: &HeaderMap, bytes_max: usize) -> Result<(), Box<Problem>> {
+    reject_content_encoding(headers)?;
     let Some(length) = headers.get(CONTENT_LENGTH) else { return Ok(()) };
     let length: Option<u64> = length.to_str().ok().and_then(|length| length.parse().ok());
     match length {
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn bodyless_http_routes_accept_only_an_empty_json_object() {
-        let check = |body: &str| check_empty_body(body.as_bytes(), "").map_err(|problem| problem.status);
+        let check = |body: &str| require_empty_json_object(body.as_bytes(), "").map_err(|problem| problem.status);
         assert_eq!(check("{}"), Ok(()));
         for bad in ["[]", "{", r#"{"node": 2}"#, "null"] {
             assert_eq!(check(bad), Err(400), "{bad}");
@@ -331,7 +331,7 @@ mod tests {
         }
         drop(lent);
         match desk.take_unread() {
-            Some(rest) => rest.drain(waits).await,
+            Some(rest) => rest.try_discard_rest(waits).await,
             None => true,
         }
     }

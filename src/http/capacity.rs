@@ -70,7 +70,7 @@ impl HttpResourceBudgets {
 
     /// Runs a read. If its response is large and there is no memory for it, drops it, waits for
     /// that memory and reads again.
-    pub(super) async fn read_within_budget<F: Future<Output = HttpHandlerResult>>(
+    pub(super) async fn read_within_response_budget<F: Future<Output = HttpHandlerResult>>(
         &self,
         deadline: Instant,
         read: impl Fn() -> F,
@@ -81,7 +81,7 @@ impl HttpResourceBudgets {
             return Ok(response);
         }
         drop(response);
-        let room = Box::pin(timeout_at(deadline, self.responses.wait_for_capacity(bytes)));
+        let room = Box::pin(timeout_at(deadline, self.responses.evict_stalled_until_room_for(bytes)));
         let _first = room.await.map_err(|_elapsed| {
             let hint = "wait and retry, set a longer timeout, or raise memory_limit";
             ErrorCode::Overloaded.with_hint("the memory for large responses is used up", hint)
@@ -134,12 +134,16 @@ mod tests {
     async fn large_read_waits_for_memory_and_disconnects_no_active_reader() {
         let capacity = HttpResourceBudgets::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let table = &capacity.connections;
-        let enter = async || table.register([127, 0, 0, 1].into(), table.acquire_permit().await);
+        let enter = async || table.register([127, 0, 0, 1].into(), table.acquire_permit_evicting_idle().await);
         let readers = [enter().await, enter().await, enter().await];
         readers.iter().for_each(|reader| reader.begin_large_response(15 << 20));
         let read = async |bytes: usize, timeout: Duration| {
             let response = || async { Ok(Response::new(vec![0; bytes].into())) };
-            capacity.read_within_budget(Instant::now() + timeout, response).await.map(drop).map_err(|it| it.status)
+            capacity
+                .read_within_response_budget(Instant::now() + timeout, response)
+                .await
+                .map(drop)
+                .map_err(|it| it.status)
         };
         assert_eq!(read(SMALL_RESPONSE_BYTES, SECOND).await, Ok(()));
         assert_eq!(read(1 << 20, SECOND).await, Err(503));

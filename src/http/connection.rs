@@ -28,13 +28,13 @@ use tokio::io::join;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::app::{CachedLogin, HttpApp, HttpConnectionContext};
+use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};
 use super::body::{PolledFrame, UnreadBodySlot};
 use super::capacity::SMALL_RESPONSE_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
 use super::router::respond;
 use crate::listener::{
-    AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionState, ConnectionTable, DrainSignal,
+    AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, ConnectionTableEntry, DrainSignal,
     SharedSocketReadHalf, ShutdownPhase, TimeoutWriter, drain_before_close,
 };
 use crate::tls::MaybeTlsStream;
@@ -50,14 +50,14 @@ const LINGER_TOTAL_MAX: Duration = Duration::from_secs(30);
 #[error("the client has gone")]
 struct HttpClientDisconnected;
 
-struct TrackedResponseBody {
+struct SendProgressTrackingBody {
     body: Body,
     /// What is left of a large piece of it.
     remaining: Bytes,
-    client: Arc<ConnectionState>,
+    client: Arc<ConnectionTableEntry>,
 }
 
-impl ClientProtocolServer for HttpApp {
+impl ClientProtocolServer for HttpSharedState {
     const NAME: &str = "HTTP";
 
     fn connections(&self) -> &Arc<ConnectionTable> {
@@ -78,7 +78,7 @@ impl ClientProtocolServer for HttpApp {
 async fn serve_requests(
     stream: MaybeTlsStream,
     lacks_tls: bool,
-    app: &Arc<HttpApp>,
+    app: &Arc<HttpSharedState>,
     mut phase: watch::Receiver<ShutdownPhase>,
     slot: &ConnectionSlot,
 ) {
@@ -105,13 +105,13 @@ async fn serve_requests(
             () = wait_for_disconnect(reader) => return Err(HttpClientDisconnected),
         };
         let skipped = match has_body.then(|| body_return.take_unread()).flatten() {
-            Some(rest) => rest.drain(waits).await,
+            Some(rest) => rest.try_discard_rest(waits).await,
             None => true,
         };
         if !skipped || caller.client.is_spare || ShutdownPhase::Draining <= *answered_in.borrow() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response.map(|body| TrackedResponseBody::new(body, Arc::clone(&caller.client))))
+        Ok(response.map(|body| SendProgressTrackingBody::new(body, Arc::clone(&caller.client))))
     });
     let served = http1_builder().serve_connection(io, service);
     tokio::pin!(served);
@@ -125,7 +125,7 @@ async fn serve_requests(
     let ended = match ended {
         Some(ended) => ended,
         // Evicted while idle, or stalled.
-        None if slot.has_sent_nothing() || slot.is_aborted() => return,
+        None if slot.has_had_no_request() || slot.is_aborted() => return,
         None => {
             served.as_mut().graceful_shutdown();
             let ended = served.await;
@@ -159,8 +159,8 @@ async fn wait_for_disconnect(reader: &SharedSocketReadHalf) {
     sleep(HALF_CLOSE_TIMEOUT).await;
 }
 
-impl TrackedResponseBody {
-    fn new(body: Body, client: Arc<ConnectionState>) -> Self {
+impl SendProgressTrackingBody {
+    fn new(body: Body, client: Arc<ConnectionTableEntry>) -> Self {
         Self { body, remaining: Bytes::new(), client }
     }
 
@@ -177,7 +177,7 @@ impl TrackedResponseBody {
     }
 }
 
-impl HttpBody for TrackedResponseBody {
+impl HttpBody for SendProgressTrackingBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -214,7 +214,7 @@ impl HttpBody for TrackedResponseBody {
     }
 }
 
-impl Drop for TrackedResponseBody {
+impl Drop for SendProgressTrackingBody {
     fn drop(&mut self) {
         self.client.end_large_response();
         self.client.end_request();
@@ -233,11 +233,12 @@ mod tests {
     #[tokio::test]
     async fn a_large_response_is_written_in_chunks() {
         let capacity = HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None));
-        let slot =
-            capacity.connections.register(IpAddr::from([127, 0, 0, 1]), capacity.connections.acquire_permit().await);
+        let slot = capacity
+            .connections
+            .register(IpAddr::from([127, 0, 0, 1]), capacity.connections.acquire_permit_evicting_idle().await);
         for length in [0, 1, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX + 1, 1 << 20] {
             let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
-            let mut response = TrackedResponseBody::new(Body::from(bytes.clone()), Arc::clone(&slot));
+            let mut response = SendProgressTrackingBody::new(Body::from(bytes.clone()), Arc::clone(&slot));
             assert_eq!(response.size_hint().exact(), Some(length as u64));
             let mut taken = Vec::new();
             while !response.is_end_stream() {

@@ -8,7 +8,7 @@ use axum::response::Response;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 
-use super::app::{CachedLogin, HttpApp, HttpConnectionContext};
+use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};
 use super::router::respond;
 use crate::access::tests::run_with_users;
 use crate::listener::DrainSignal;
@@ -16,15 +16,15 @@ use crate::memory::ClientMemoryPools;
 
 /// One connection, on which each request may be of another user, as behind a proxy.
 pub(super) struct HttpTestConnection {
-    pub(super) app: Arc<HttpApp>,
+    pub(super) app: Arc<HttpSharedState>,
     pub(super) caller: Arc<HttpConnectionContext>,
 }
 
-pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection)) {
+pub(super) fn run_test_on_in_memory_http(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection)) {
     run_with_users(shards, async |node, gate| {
-        let app = HttpApp::new(node, gate, None, None, ClientMemoryPools::new(None));
+        let app = HttpSharedState::new(node, gate, None, None, ClientMemoryPools::new(None));
         let (connections, phase) = (&app.capacity.connections, watch::Sender::default());
-        let slot = connections.register([127, 0, 0, 1].into(), connections.acquire_permit().await);
+        let slot = connections.register([127, 0, 0, 1].into(), connections.acquire_permit_evicting_idle().await);
         let draining = DrainSignal::new(phase.subscribe(), None);
         let caller = HttpConnectionContext {
             client: Arc::clone(&slot),

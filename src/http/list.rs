@@ -23,12 +23,12 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::ClusterId;
 use steadfast_raft::node::api::{
-    ForwardingMode, KeyContent, KeyListPage, KeyScanRequest, ListedKey, LocalClusterStatus, ReadConsistency,
+    ForwardingMode, KeyContent, KeyListPage, KeyScanRangeAndLimits, ListedKey, LocalClusterStatus, ReadConsistency,
     RequestError, ValueType,
 };
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::kv::{self, ops};
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams, conflicting_params_error};
@@ -48,13 +48,17 @@ const KNOWN_PARAMETERS: [QueryParam; 8] = [
 ];
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 
-pub(super) async fn handle_list(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
-    let (HttpApp { node, capacity, .. }, started) = (app, Instant::now());
+pub(super) async fn handle_list(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (HttpSharedState { node, capacity, .. }, started) = (app, Instant::now());
     let cluster = node.cluster_id().unwrap_or_default();
     let (scan, timeout) = parse_list_request(request.uri(), request.headers(), cluster)?;
     let _turn = if scan.with_values { capacity.acquire_page_permit().await } else { None };
     let size = capacity.responses.reserve_page();
-    let scan = KeyScanRequest { bytes_max: size.bytes(), ..scan };
+    let scan = KeyScanRangeAndLimits { bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let page = node.list_keys(scan, ReadConsistency::Linearizable, &[], started + timeout).await;
     let page = page.map_err(|error| list_error_to_problem(&error, &node.status()))?;
@@ -71,10 +75,10 @@ fn parse_list_request(
     uri: &Uri,
     headers: &HeaderMap,
     cluster: ClusterId,
-) -> Result<(KeyScanRequest, Duration), Box<Problem>> {
+) -> Result<(KeyScanRangeAndLimits, Duration), Box<Problem>> {
     let query = QueryParams::parse(uri, &KNOWN_PARAMETERS)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-    require_forwarding(headers)?;
+    require_proxy_route_mode(headers)?;
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
     let start = query.parse_bytes_param(QueryParam::Start, QueryParam::Start64)?;
     let from = match (query.get(QueryParam::Cursor), start) {
@@ -86,11 +90,11 @@ fn parse_list_request(
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let with_values = query.parse_bool_param(QueryParam::Values)?;
     let keys_max = keys_max.unwrap_or(most);
-    Ok((KeyScanRequest { from, prefix, keys_max, bytes_max: 0, with_values }, timeout))
+    Ok((KeyScanRangeAndLimits { from, prefix, keys_max, bytes_max: 0, with_values }, timeout))
 }
 
 /// Rejects a cross-shard request that disables forwarding.
-pub(super) fn require_forwarding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+pub(super) fn require_proxy_route_mode(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     if kv::parse_route_header(headers)? == ForwardingMode::Proxy {
         return Ok(());
     }
@@ -196,7 +200,7 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId(7);
 
-    fn parse_target(target: &str) -> Result<KeyScanRequest, Box<Problem>> {
+    fn parse_target(target: &str) -> Result<KeyScanRangeAndLimits, Box<Problem>> {
         let uri: Uri = target.parse().expect("a target");
         parse_list_request(&uri, &HeaderMap::new(), CLUSTER).map(|(scan, _)| scan)
     }
@@ -208,9 +212,9 @@ mod tests {
         assert!(problem.hint.is_some(), "{target}");
     }
 
-    fn expected_scan(from: &'static [u8], prefix: &'static [u8]) -> KeyScanRequest {
+    fn expected_scan(from: &'static [u8], prefix: &'static [u8]) -> KeyScanRangeAndLimits {
         let (from, prefix) = (Bytes::from_static(from), Bytes::from_static(prefix));
-        KeyScanRequest { from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
+        KeyScanRangeAndLimits { from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
     }
 
     #[test]
@@ -218,7 +222,7 @@ mod tests {
         assert_eq!(parse_target("/v1/kv"), Ok(expected_scan(b"", b"")));
         assert_eq!(parse_target("/v1/kv?prefix=cart%2F&start=cart/5"), Ok(expected_scan(b"cart/5", b"cart/")));
         assert_eq!(parse_target("/v1/kv?prefix64=_w&start64=_w"), Ok(expected_scan(b"\xff", b"\xff")));
-        let few = KeyScanRequest { keys_max: 3, with_values: true, ..expected_scan(b"", b"") };
+        let few = KeyScanRangeAndLimits { keys_max: 3, with_values: true, ..expected_scan(b"", b"") };
         assert_eq!(parse_target("/v1/kv?limit=3&values=true"), Ok(few));
         for limit in ["0", "1001", "-1", "x", ""] {
             assert_refused(&format!("/v1/kv?limit={limit}"), "bad-parameter");

@@ -48,7 +48,7 @@ struct ResponseLabels {
 
 /// Process gauges that the node does not know.
 #[derive(Debug, Default)]
-pub(super) struct ProcessGauges {
+pub(super) struct MemoryAndCertExpiryGauges {
     /// How long its certificate is still valid, if it has one.
     pub(super) certificate_s: Option<u64>,
     pub(super) memory_limit_bytes: Option<u64>,
@@ -88,7 +88,7 @@ impl HttpMetrics {
     }
 
     /// Returns the node's metrics, the system's and these as one exposition.
-    pub(super) fn render(&self, node: &str, holdings: &ProcessGauges, format: MetricsFormat) -> String {
+    pub(super) fn render(&self, node: &str, holdings: &MemoryAndCertExpiryGauges, format: MetricsFormat) -> String {
         let mut text = node.strip_suffix(EOF_LINE).unwrap_or(node).to_owned();
         let mut process = Registry::default();
         register_process_metrics(&mut process, holdings);
@@ -116,7 +116,7 @@ fn method_label(method: &Method) -> &'static str {
 }
 
 /// Registers nothing without `/proc`.
-fn register_process_metrics(registry: &mut Registry, holdings: &ProcessGauges) {
+fn register_process_metrics(registry: &mut Registry, holdings: &MemoryAndCertExpiryGauges) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("steadfast_build", "Build information", build);
     let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
@@ -130,7 +130,7 @@ fn register_process_metrics(registry: &mut Registry, holdings: &ProcessGauges) {
     }
 }
 
-fn register_procfs_metrics(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
+fn register_procfs_metrics(registry: &mut Registry, holdings: &MemoryAndCertExpiryGauges) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
@@ -249,7 +249,7 @@ mod tests {
         let metrics = HttpMetrics::new();
         metrics.record_request("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.render(node, &ProcessGauges::default(), MetricsFormat::OpenMetrics);
+        let text = metrics.render(node, &MemoryAndCertExpiryGauges::default(), MetricsFormat::OpenMetrics);
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn process_metrics_come_from_the_os() {
-        let text = HttpMetrics::new().render("", &ProcessGauges::default(), MetricsFormat::Prometheus);
+        let text = HttpMetrics::new().render("", &MemoryAndCertExpiryGauges::default(), MetricsFormat::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sample.unwrap_or_else(|| panic!("no {name} in {text}")).parse::<f64>().expect("a number")

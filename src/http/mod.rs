@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use steadfast_raft::service::Node;
 
-pub(crate) use self::app::HttpApp;
+pub(crate) use self::app::HttpSharedState;
 pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
 use self::metrics::HttpMetrics;
@@ -59,7 +59,7 @@ mod router;
 mod routes;
 mod upload;
 
-impl HttpApp {
+impl HttpSharedState {
     /// `files` limits the descriptors of the port and of the node itself.
     pub(crate) fn new(
         node: Node,

@@ -27,7 +27,7 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::kv::ops::{self, ParsedOp};
 use super::problem::{self, ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
@@ -65,17 +65,17 @@ struct ResponseValueBudget {
 
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MultiKeyRequestKind {
+pub(super) enum MgetOrBatch {
     Mget,
     Batch,
 }
 
 /// Reads many keys, or executes many operations.
 pub(super) async fn serve_multi_key(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
-    kind: MultiKeyRequestKind,
+    kind: MgetOrBatch,
 ) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
@@ -83,20 +83,14 @@ pub(super) async fn serve_multi_key(
     let deadline = started + asked.timeout;
     let body = body::read_body(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        MultiKeyRequestKind::Mget => {
-            parse_mget_keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect()
-        }
-        MultiKeyRequestKind::Batch => parse_batch_ops(&body)?,
+        MgetOrBatch::Mget => parse_mget_keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect(),
+        MgetOrBatch::Batch => parse_batch_ops(&body)?,
     };
-    let values = ResponseValueBudget::new(app.capacity.responses.reserve_values());
+    let values = ResponseValueBudget::new(app.capacity.responses.new_empty_reservation());
     Ok(execute_all(&app.node.with_forwarding(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
-fn parse_params(
-    uri: &Uri,
-    headers: &HeaderMap,
-    kind: MultiKeyRequestKind,
-) -> Result<MultiKeyExecutionOptions, Box<Problem>> {
+fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MgetOrBatch) -> Result<MultiKeyExecutionOptions, Box<Problem>> {
     let example = kind.example_body();
     auth::check_origin(headers)?;
     body::require_json_type(headers, example)?;
@@ -107,15 +101,15 @@ fn parse_params(
         return Err(ErrorCode::BadRoute.with_hint(detail, hint));
     }
     let (known, default): (&[QueryParam], _) = match kind {
-        MultiKeyRequestKind::Mget => {
+        MgetOrBatch::Mget => {
             (&[QueryParam::Consistency, QueryParam::MaxStaleness, QueryParam::Timeout], limits::READ_TIMEOUT_DEFAULT)
         }
-        MultiKeyRequestKind::Batch => (&[QueryParam::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
+        MgetOrBatch::Batch => (&[QueryParam::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
     };
     let query = QueryParams::parse(uri, known)?;
     let timeout = query.timeout(default)?;
     let consistency = kv::parse_consistency(&query)?;
-    body::check_length(headers, BODY_BYTES_MAX)?;
+    body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
     Ok(MultiKeyExecutionOptions { timeout, route, consistency })
 }
 
@@ -208,7 +202,7 @@ impl ResponseValueBudget {
     }
 }
 
-impl MultiKeyRequestKind {
+impl MgetOrBatch {
     fn example_body(self) -> &'static str {
         match self {
             Self::Mget => MGET_EXAMPLE,
@@ -226,21 +220,21 @@ async fn execute_item(
 ) -> Item {
     if let KeyCommand::Get(key) = command {
         if values.is_exhausted() {
-            return over_budget_item(values);
+            return exhaust_budget_and_fail_item(values);
         }
         return match node.get(key, consistency, deadline).await {
-            Ok(read) => read_item(&read, values),
+            Ok(read) => get_result_to_item(&read, values),
             Err(error) => request_error_item(&error, ReadOrWrite::Read, node),
         };
     }
-    match kv::write_with_reset_ttl(node, WriteRequest::single(command, predicate), deadline).await {
-        Ok((written, ends_in_ms)) => write_item(&written, ends_in_ms),
+    match kv::write_and_get_ttl_if_bound_hit(node, WriteRequest::single(command, predicate), deadline).await {
+        Ok((written, ends_in_ms)) => write_result_to_item(&written, ends_in_ms),
         Err(error) => request_error_item(&error, ReadOrWrite::Write, node),
     }
 }
 
 /// Returns what a read found, if it fits the response.
-fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseValueBudget) -> Item {
+fn get_result_to_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseValueBudget) -> Item {
     let Some(found) = &read.body else {
         return applied_item(404, &read.header, OpResult::Get(GetResult::default()));
     };
@@ -249,7 +243,7 @@ fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseValueBudge
         ValueOrType::Collection(kind) => return problem_item(&problem::wrong_type_error(*kind)),
     };
     if !values.try_take(ops::json_encoded_len(value)) {
-        return over_budget_item(values);
+        return exhaust_budget_and_fail_item(values);
     }
     let left_ms = found.expires_in.map(|ttl| ttl.0);
     let result = ops::get_result(value, found.revision, left_ms);
@@ -258,13 +252,13 @@ fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseValueBudge
 
 /// Marks the response as full. Later, smaller values are refused too, so the result does not depend
 /// on which item was faster.
-fn over_budget_item(values: &ResponseValueBudget) -> Item {
+fn exhaust_budget_and_fail_item(values: &ResponseValueBudget) -> Item {
     values.exhaust();
     let detail = "the response reached its size limit; request this key again";
     problem_item(&ErrorCode::ResponseFull.with_detail(detail))
 }
 
-fn write_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Item {
+fn write_result_to_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Item {
     match &written.body {
         WriteResult::Executed { results, .. } => {
             let result = ops::to_op_result(&results[0], &written.header);
@@ -372,24 +366,26 @@ mod tests {
         let read = parse_params;
         let parse = |target: &str, headers: &HeaderMap, kind| read(&target.parse().expect("a target"), headers, kind);
         let stale = "/v1/mget?consistency=stale&timeout=1s";
-        let asked = parse(stale, &json, MultiKeyRequestKind::Mget).expect("good input");
+        let asked = parse(stale, &json, MgetOrBatch::Mget).expect("good input");
         assert_eq!(asked.consistency, ReadConsistency::Stale { max_staleness: None, min_applied: None });
-        assert_refused(parse("/v1/batch", &HeaderMap::new(), MultiKeyRequestKind::Batch), 415, "not-json");
+        assert_refused(parse("/v1/batch", &HeaderMap::new(), MgetOrBatch::Batch), 415, "not-json");
         let consistency = "/v1/batch?consistency=stale";
-        assert_refused(parse(consistency, &json, MultiKeyRequestKind::Batch), 400, "unknown-parameter");
+        assert_refused(parse(consistency, &json, MgetOrBatch::Batch), 400, "unknown-parameter");
         // Before reading, so a client that waits for 100 Continue never sends it.
         let mut large = json.clone();
         large.insert("content-length", (BODY_BYTES_MAX + 1).into());
-        assert_refused(parse("/v1/batch", &large, MultiKeyRequestKind::Batch), 413, "too-large");
+        assert_refused(parse("/v1/batch", &large, MgetOrBatch::Batch), 413, "too-large");
         let mut redirect = json;
         redirect.insert("steadfast-route", HeaderValue::from_static("redirect"));
-        assert_refused(parse("/v1/mget", &redirect, MultiKeyRequestKind::Mget), 400, "bad-route");
+        assert_refused(parse("/v1/mget", &redirect, MgetOrBatch::Mget), 400, "bad-route");
     }
 
     #[test]
     fn multi_key_response_budget_refuses_bytes_beyond_its_limit() {
         let values = ResponseValueBudget::new(
-            HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None)).responses.reserve_values(),
+            HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None))
+                .responses
+                .new_empty_reservation(),
         );
         assert!(values.try_take(VALUES_BYTES_MAX - 4));
         assert!(!values.try_take(5));

@@ -86,7 +86,7 @@ fn render_document() -> String {
         path[route.method.to_lowercase()] = describe_operation(route, &mut schemas);
         for status in problem_statuses(route) {
             let name = format!("Problem{status}");
-            responses.entry(name).or_insert_with(|| describe_problem(status, &problem));
+            responses.entry(name).or_insert_with(|| openapi_error_response(status, &problem));
         }
     }
     responses.insert(
@@ -117,7 +117,7 @@ fn render_document() -> String {
         "paths": paths,
         "components": {
             "parameters": all_parameters(),
-            "headers": all_headers(),
+            "headers": openapi_header_definitions(),
             "responses": responses,
             "securitySchemes": {
                 "token": { "type": "http", "scheme": "bearer" },
@@ -137,13 +137,13 @@ fn problem_statuses(route: &HttpRoute) -> BTreeSet<u16> {
 }
 
 /// Describes the problems of a status, with their codes.
-fn describe_problem(status: u16, problem: &Value) -> Value {
+fn openapi_error_response(status: u16, problem: &Value) -> Value {
     let codes = ErrorCode::ALL.iter().map(|code| code.spec());
     let codes = codes.filter(|code| code.statuses.contains(&status));
     let codes = codes.map(|code| format!("- `{}`: {}", code.name, code.meaning)).collect::<Vec<_>>();
     json!({
         "description": format!("`code` says why:\n\n{}", codes.join("\n")),
-        "headers": problem_headers(status),
+        "headers": openapi_error_header_refs(status),
         "content": { CONTENT_TYPE: { "schema": problem } },
     })
 }
@@ -193,7 +193,7 @@ fn describe_operation(route: &HttpRoute, schemas: &mut SchemaGenerators) -> Valu
     }
     let mut responses = Map::new();
     for (status, what, answer) in route.responses {
-        let mut response = json!({ "description": what, "headers": success_headers(route, *status) });
+        let mut response = json!({ "description": what, "headers": openapi_success_header_refs(route, *status) });
         if let Some(content) = describe_body_content(*answer, &mut schemas.responses) {
             response["content"] = content;
         }
@@ -262,7 +262,7 @@ const VERSION_HEADERS: &[&str] = &["etag", header::REVISION, header::EXPIRES_IN]
 const VALUE_HEADERS: &[&str] =
     &["content-security-policy", "x-content-type-options", header::LEASE, header::STALE_MS, header::STALENESS_MS];
 
-fn all_headers() -> Value {
+fn openapi_header_definitions() -> Value {
     let described = HEADERS.iter().map(|(name, kind, what)| {
         let kind = match kind {
             HeaderValueType::Text => "string",
@@ -275,7 +275,7 @@ fn all_headers() -> Value {
     described.collect::<Map<_, _>>().into()
 }
 
-fn success_headers(route: &HttpRoute, status: u16) -> Value {
+fn openapi_success_header_refs(route: &HttpRoute, status: u16) -> Value {
     let is_list = route.name == "list";
     let groups: &[&[&str]] = match (route.path, status) {
         (_, 307) => &[&["cache-control", "location", header::SERVER_TIMING, header::LEADER, header::SHARD]],
@@ -293,7 +293,7 @@ fn success_headers(route: &HttpRoute, status: u16) -> Value {
     header_refs(&groups.concat())
 }
 
-fn problem_headers(status: u16) -> Value {
+fn openapi_error_header_refs(status: u16) -> Value {
     let more: &[&[&str]] = match status {
         401 => &[&["www-authenticate"]],
         404 => &[METADATA_HEADERS, &[header::LEASE, header::STALENESS_MS]],
@@ -330,15 +330,20 @@ const ETAGS: &str = r#"^(\*|((W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)?)$"#;
 
 fn all_parameters() -> Value {
     let mut all = Map::new();
-    for some in [key_parameters(), lease_parameters(), range_parameters(), event_parameters(), membership_parameters()]
-    {
+    for some in [
+        key_parameters(),
+        lease_parameters(),
+        openapi_list_and_bulk_params(),
+        event_parameters(),
+        membership_parameters(),
+    ] {
         let Value::Object(some) = some else { unreachable!("all are written as objects") };
         all.extend(some);
     }
     all.into()
 }
 
-fn range_parameters() -> Value {
+fn openapi_list_and_bulk_params() -> Value {
     json!({
         "prefix": text_query_param("prefix", "The key prefix. Excludes `prefix64`."),
         "prefix64": pattern_query_param("prefix64", BASE64URL_OR_NONE, "The key prefix, in base64url."),
@@ -387,7 +392,7 @@ fn event_parameters() -> Value {
             "schema": { "type": "array", "items": channel },
         },
         "after": pattern_query_param("after", POSITION, "The position of the last event received."),
-        "last_event_id": condition_header_param("last-event-id", POSITION, "The same as `after`, which it overrides."),
+        "last_event_id": openapi_pattern_header_param("last-event-id", POSITION, "The same as `after`, which it overrides."),
     })
 }
 
@@ -506,10 +511,10 @@ fn key_parameters() -> Value {
             "description": "How the node handles keys led by other nodes.",
             "schema": { "type": "string", "enum": ["proxy", "local"], "default": "proxy" },
         },
-        "if_match": condition_header_param("if-match", ETAG, "The key must have this ETag, or with `*` must exist."),
-        "if_absent": condition_header_param("if-none-match", "^[*]$", "The key must not exist. Excludes `If-Match`."),
-        "if_match_any": condition_header_param("if-match", ETAGS, "The versions that the client accepts."),
-        "if_none_match": condition_header_param("if-none-match", ETAGS, "The versions that the client has."),
+        "if_match": openapi_pattern_header_param("if-match", ETAG, "The key must have this ETag, or with `*` must exist."),
+        "if_absent": openapi_pattern_header_param("if-none-match", "^[*]$", "The key must not exist. Excludes `If-Match`."),
+        "if_match_any": openapi_pattern_header_param("if-match", ETAGS, "The versions that the client accepts."),
+        "if_none_match": openapi_pattern_header_param("if-none-match", ETAGS, "The versions that the client has."),
     })
 }
 
@@ -523,7 +528,7 @@ fn pattern_query_param(name: &str, pattern: &str, what: &str) -> Value {
     json!({ "name": name, "in": "query", "description": what, "schema": schema })
 }
 
-fn condition_header_param(name: &str, pattern: &str, what: &str) -> Value {
+fn openapi_pattern_header_param(name: &str, pattern: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "pattern": pattern });
     json!({ "name": name, "in": "header", "description": what, "schema": schema })
 }

@@ -11,7 +11,7 @@ use steadfast_codec::limits;
 use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::kv::ops;
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
@@ -25,7 +25,7 @@ const BODY_BYTES_MAX: usize = 8 * limits::KEY_BYTES_MAX;
 const EXAMPLE: &str = "send {\"prefix\": \"cart/\"} as application/json";
 
 pub(super) async fn handle_delete_prefix(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -33,10 +33,10 @@ pub(super) async fn handle_delete_prefix(
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
     body::require_json_type(&head.headers, EXAMPLE)?;
-    list::require_forwarding(&head.headers)?;
+    list::require_proxy_route_mode(&head.headers)?;
     let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
     let deadline = started + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-    body::check_length(&head.headers, BODY_BYTES_MAX)?;
+    body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let prefix = parse_prefix_body(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     // Checked first, so that a denial is logged only as one: those lines are rate-limited.
     app.node.authorize_delete_prefix(&prefix).map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
@@ -70,7 +70,7 @@ fn parse_prefix_body(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
     }
 }
 
-fn prefix_error_to_problem(app: &HttpApp, error: &DeletePrefixError) -> Box<Problem> {
+fn prefix_error_to_problem(app: &HttpSharedState, error: &DeletePrefixError) -> Box<Problem> {
     match error {
         DeletePrefixError::NotApplied(error) => request_error_to_problem(error, ReadOrWrite::Write, &app.node.status()),
         DeletePrefixError::Interrupted(error) => {
@@ -86,7 +86,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::http::fixture::{HttpTestConnection, with_connection};
+    use crate::http::fixture::{HttpTestConnection, run_test_on_in_memory_http};
     use crate::http::router::respond;
 
     /// More keys than two steps of 0.2 delete.
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn delete_prefix_covers_all_shards_and_spares_neighbours() {
-        with_connection(3, async |connection| {
+        run_test_on_in_memory_http(3, async |connection| {
             let inside = ["app:a/1", "app:a/2", "app:a/3", "app:a/4", "app:a/%FF"];
             let outside = ["app:a", "app:a.", "app:a0", "other:app:a/1"];
             fill_keys(connection, &[&inside[..], &outside].concat()).await;
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn delete_prefix_completes_when_time_is_short() {
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             fill_keys(connection, &[]).await;
             let response = post_delete_prefix(connection, "writer", "?timeout=400ms", r#"{"prefix": "app:"}"#);
             assert_eq!(response.await, json!({ "deleted": MANY, "complete": true }));
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn delete_prefix_refuses_invalid_and_forbidden_prefixes() {
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             fill_keys(connection, &["apple"]).await;
             let long = json!({ "prefix": "a".repeat(limits::KEY_BYTES_MAX + 1) }).to_string();
             for (user, body, code, detail) in [

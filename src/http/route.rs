@@ -6,17 +6,17 @@ use futures_util::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use steadfast_state::permissions::RequiredAccess;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::query::QueryParams;
 use super::response::HttpHandlerResult;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RouteHandler {
     /// Returns node-local state. It takes no parameters.
-    View(fn(&HttpApp) -> HttpHandlerResult),
+    View(fn(&HttpSharedState) -> HttpHandlerResult),
     /// Reads the request's head, and never waits.
-    Immediate(fn(&HttpApp, &HttpConnectionContext, &Request) -> HttpHandlerResult),
-    Call(for<'a> fn(&'a HttpApp, &'a HttpConnectionContext, Request) -> BoxFuture<'a, HttpHandlerResult>),
+    Immediate(fn(&HttpSharedState, &HttpConnectionContext, &Request) -> HttpHandlerResult),
+    Call(for<'a> fn(&'a HttpSharedState, &'a HttpConnectionContext, Request) -> BoxFuture<'a, HttpHandlerResult>),
 }
 
 /// The body of a request or a response.
@@ -43,7 +43,7 @@ pub(super) struct HttpRoute {
     handler: RouteHandler,
     pub(super) label: &'static str,
     /// The required permission. A route that may read or write has the higher one here.
-    pub(super) access: RequiredAccess,
+    pub(super) with_metric_label_and_access: RequiredAccess,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [&'static str],
     pub(super) body: BodyKind,
@@ -73,7 +73,7 @@ pub(super) const fn declare_route(
         name,
         handler,
         label: "cluster",
-        access: RequiredAccess::Admin,
+        with_metric_label_and_access: RequiredAccess::Admin,
         summary: "",
         parameters: &[],
         body: BodyKind::None,
@@ -83,8 +83,8 @@ pub(super) const fn declare_route(
 }
 
 impl HttpRoute {
-    pub(super) const fn access(self, label: &'static str, need: RequiredAccess) -> Self {
-        Self { label, access: need, ..self }
+    pub(super) const fn with_metric_label_and_access(self, label: &'static str, need: RequiredAccess) -> Self {
+        Self { label, with_metric_label_and_access: need, ..self }
     }
 
     pub(super) const fn summary(self, summary: &'static str) -> Self {
@@ -109,7 +109,7 @@ impl HttpRoute {
 
     /// Whether it needs no login: supervisors probe these routes, which reveal nothing else.
     pub(super) fn is_public(&self) -> bool {
-        self.access == RequiredAccess::Nothing
+        self.with_metric_label_and_access == RequiredAccess::Nothing
     }
 
     /// Whether the route accepts this method. GET implies HEAD, and load balancers probe with
@@ -121,7 +121,7 @@ impl HttpRoute {
 
     pub(super) async fn call_handler(
         &self,
-        app: &HttpApp,
+        app: &HttpSharedState,
         caller: &HttpConnectionContext,
         request: Request,
     ) -> HttpHandlerResult {

@@ -24,8 +24,8 @@ use tokio::time::Instant;
 use tower::{ServiceExt, service_fn};
 use tracing::Instrument;
 
-use super::app::{HttpApp, HttpConnectionContext};
-use super::events::SseReconnect;
+use super::app::{HttpConnectionContext, HttpSharedState};
+use super::events::SseRetryOnFailure;
 use super::problem::{self, ErrorCode};
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
 use super::route::HttpRoute;
@@ -46,7 +46,11 @@ static ROUTER: LazyLock<Router> = LazyLock::new(build_router);
 struct PathRoutes(Option<&'static str>);
 
 /// Answers one request, whatever happens.
-pub(super) async fn respond(app: &Arc<HttpApp>, caller: &Arc<HttpConnectionContext>, mut request: Request) -> Response {
+pub(super) async fn respond(
+    app: &Arc<HttpSharedState>,
+    caller: &Arc<HttpConnectionContext>,
+    mut request: Request,
+) -> Response {
     // The hot path skips the router, which would copy the key and box the future.
     if request.uri().path().starts_with("/v1/kv/") {
         return dispatch_and_measure(PathRoutes(Some(GET_KEY.path)), app, caller, request).await;
@@ -59,9 +63,9 @@ pub(super) async fn respond(app: &Arc<HttpApp>, caller: &Arc<HttpConnectionConte
 fn build_router() -> Router {
     let service = |resource: PathRoutes| {
         service_fn(move |mut request: Request| async move {
-            let (app, caller): (Arc<HttpApp>, Arc<HttpConnectionContext>) =
+            let (app, caller): (Arc<HttpSharedState>, Arc<HttpConnectionContext>) =
                 request.extensions_mut().remove().expect("`respond` has inserted them");
-            let resource = resource.reject_empty_parameter(request.uri().path());
+            let resource = resource.unmatch_if_empty_path_segment(request.uri().path());
             Ok::<_, Infallible>(dispatch_and_measure(resource, &app, &caller, request).await)
         })
     };
@@ -79,7 +83,7 @@ fn build_router() -> Router {
 
 impl PathRoutes {
     /// axum matches an empty parameter in the middle of a path.
-    fn reject_empty_parameter(self, path: &str) -> Self {
+    fn unmatch_if_empty_path_segment(self, path: &str) -> Self {
         Self(self.0.filter(|pattern| pattern.ends_with("{key}") || !path.contains("//")))
     }
 
@@ -132,7 +136,7 @@ impl PathRoutes {
 /// Handles and measures a request, and renders its problem or its panic.
 async fn dispatch_and_measure(
     resource: PathRoutes,
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
 ) -> Response {
@@ -140,7 +144,7 @@ async fn dispatch_and_measure(
     let method = request.method().clone();
     let route = resource.find_route(&method, request.uri());
     let label = resource.metric_label(route, request.uri());
-    let reconnect = route.and_then(|route| SseReconnect::for_request(route, &request));
+    let reconnect = route.and_then(|route| SseRetryOnFailure::for_request(route, &request));
     let span = tracing::debug_span!(
         "request",
         %method,
@@ -160,7 +164,7 @@ async fn dispatch_and_measure(
     let mut instead = None;
     let mut response = match handled.catch_unwind().await {
         Ok(handled) => handled.unwrap_or_else(|problem| {
-            instead = reconnect.and_then(|reconnect| reconnect.response_for_problem(&problem));
+            instead = reconnect.and_then(|reconnect| reconnect.end_event_if_retryable(&problem));
             problem::problem_response(&problem)
         }),
         Err(_) => panic_response(&method),
@@ -178,7 +182,7 @@ async fn dispatch_and_measure(
 }
 
 async fn authorize_and_dispatch(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     resource: PathRoutes,
     route: Option<&HttpRoute>,
@@ -195,16 +199,16 @@ async fn authorize_and_dispatch(
     let login = auth::authenticate(app, caller, route, request.headers()).await?;
     let Some(route) = route else { return Ok(resource.no_route_response(request.method(), request.uri())) };
     let for_user =
-        login.as_ref().map(|it| HttpApp { node: it.node.clone(), login: Some(Arc::clone(it)), ..app.clone() });
+        login.as_ref().map(|it| HttpSharedState { node: it.node.clone(), login: Some(Arc::clone(it)), ..app.clone() });
     let app = for_user.as_ref().unwrap_or(app);
-    if route.access != RequiredAccess::Admin {
+    if route.with_metric_label_and_access != RequiredAccess::Admin {
         let upload = BodyReservation::meter_body(request.body_mut(), route, &app.capacity);
         // The node checks each key.
         let handled = route.call_handler(app, caller, request).await;
-        return upload.map_or(Ok(()), BodyReservation::finish).and(handled);
+        return upload.map_or(Ok(()), BodyReservation::fail_if_starved_or_over_limit).and(handled);
     }
     let login = login.unwrap_or_else(|| ClientLogin::as_default_user(&app.node, caller.client.address).into());
-    Box::pin(auth::handle_admin_route(app, caller, &login, route, request)).await
+    Box::pin(auth::authorize_and_audit_admin_call(app, caller, &login, route, request)).await
 }
 
 /// Builds `Server-Timing`: milliseconds from request head to response head, and a write's stages.
@@ -242,7 +246,7 @@ fn record_in_span(span: &tracing::Span, method: &Method, response: &Response) {
 
 #[cfg(test)]
 mod tests {
-    use crate::http::fixture::with_connection;
+    use crate::http::fixture::run_test_on_in_memory_http;
     use crate::http::metrics::MetricsFormat;
 
     use axum::http::StatusCode;
@@ -273,7 +277,7 @@ mod tests {
 
     #[test]
     fn http_requests_match_their_route_and_metrics_label() {
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             let metrics = &connection.app.metrics;
             let count = |label: &str| {
                 let text = metrics.render("", &Default::default(), MetricsFormat::OpenMetrics);
@@ -318,7 +322,7 @@ mod tests {
 
     #[test]
     fn wrong_methods_and_probes_get_the_allowed_methods() {
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             for (line, status, allowed) in [
                 ("PATCH /v1/kv/k", 405, Some("GET, HEAD, PUT, DELETE")),
                 ("PATCH /v1/cluster/nodes", 405, Some("GET, HEAD, POST")),

@@ -26,7 +26,7 @@ use steadfast_state::permissions::RequiredAccess;
 
 use super::control::{self, cache, init, membership, namespaces, shards, users};
 use super::events::{channels, watch};
-use super::multi_key::{self, MultiKeyRequestKind};
+use super::multi_key::{self, MgetOrBatch};
 use super::route::RouteHandler::{self, Call, Immediate, View};
 use super::route::{BodyKind, HttpRoute, ResponseSpec, declare_route, event_stream_body, json_body};
 use super::{bulk, kv, list, prefix};
@@ -41,8 +41,8 @@ macro_rules! call {
 const REMOVE: RouteHandler = call!(membership::handle_node_change, |node| MembershipChangeRequest::Remove { node });
 const DRAIN: RouteHandler = call!(membership::handle_node_change, |node| MembershipChangeRequest::Drain { node });
 const UNDRAIN: RouteHandler = call!(membership::handle_node_change, |node| MembershipChangeRequest::Undrain { node });
-const PAUSE: RouteHandler = call!(membership::handle_cluster_change, MembershipChangeRequest::Pause);
-const RESUME: RouteHandler = call!(membership::handle_cluster_change, MembershipChangeRequest::Resume);
+const PAUSE: RouteHandler = call!(membership::handle_bodiless_member_change, MembershipChangeRequest::Pause);
+const RESUME: RouteHandler = call!(membership::handle_bodiless_member_change, MembershipChangeRequest::Resume);
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
 const REDIRECT: ResponseSpec = (307, "Redirect to the leader, given in Location.", BodyKind::None);
@@ -69,37 +69,37 @@ const fn ok_json_response<T: JsonSchema>(description: &'static str) -> ResponseS
 
 /// The kinds of routes that differ in little else than their paths.
 impl HttpRoute {
-    const fn writes_key(self, responses: &'static [ResponseSpec]) -> Self {
+    const fn with_key_write_defaults(self, responses: &'static [ResponseSpec]) -> Self {
         let problems = &[400, 403, 408, 412, 413, 415, 421, 503, 504, 507];
-        self.access("kv", RequiredAccess::Write).responses(responses).error_statuses(problems)
+        self.with_metric_label_and_access("kv", RequiredAccess::Write).responses(responses).error_statuses(problems)
     }
 
-    const fn increments_key(self) -> Self {
+    const fn with_incr_defaults(self) -> Self {
         let problems = &[400, 403, 408, 409, 412, 413, 415, 421, 503, 504, 507];
-        self.access("incr", RequiredAccess::Write)
+        self.with_metric_label_and_access("incr", RequiredAccess::Write)
             .body(json_body::<IncrRequest>())
             .responses(INCR_RESPONSES)
             .error_statuses(problems)
     }
 
-    const fn changes_node(self) -> Self {
+    const fn with_node_change_docs(self) -> Self {
         self.parameters(&["node", "dry_run", "plan", "reason", "timeout"])
             .responses(PLANNED_OR_STARTED)
             .error_statuses(&[400, 403, 404, 408, 409, 412, 413, 503, 504])
     }
 
-    const fn changes_cluster(self) -> Self {
+    const fn with_cluster_change_docs(self) -> Self {
         self.parameters(&["dry_run", "plan", "reason", "timeout"])
             .responses(PLANNED_OR_STARTED)
             .error_statuses(&[400, 403, 408, 409, 412, 413, 503, 504])
     }
 
-    const fn changes_users(self) -> Self {
+    const fn with_user_change_docs(self) -> Self {
         let problems = &[400, 404, 408, 409, 413, 415, 503, 504];
         self.parameters(&["name", "timeout"]).responses(USERS).error_statuses(problems)
     }
 
-    const fn changes_namespaces(self) -> Self {
+    const fn with_namespace_change_docs(self) -> Self {
         let problems = &[400, 404, 408, 413, 415, 503, 504, 507];
         self.parameters(&["name", "timeout"]).responses(NAMESPACES).error_statuses(problems)
     }
@@ -123,7 +123,7 @@ const READ_PARAMETERS: &[&str] = &[
 
 pub(super) const GET_KEY: HttpRoute = declare_route("GET", "/v1/kv/{key}", "get", Call(kv::handle_get))
     .summary("Reads a key.")
-    .access("kv", RequiredAccess::Read)
+    .with_metric_label_and_access("kv", RequiredAccess::Read)
     .parameters(READ_PARAMETERS)
     .responses(&[(200, "The value.", BodyKind::Bytes), NOT_MODIFIED, REDIRECT])
     .error_statuses(&[400, 404, 412, 421, 503]);
@@ -133,106 +133,106 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     GET_KEY,
     declare_route("HEAD", "/v1/kv/{key}", "head", Call(kv::handle_get))
         .summary("Reads a key's version.")
-        .access("kv", RequiredAccess::Read)
+        .with_metric_label_and_access("kv", RequiredAccess::Read)
         .parameters(READ_PARAMETERS)
         .responses(&[(200, "The key exists.", BodyKind::None), NOT_MODIFIED, REDIRECT])
         .error_statuses(GET_KEY.error_statuses),
     declare_route("PUT", "/v1/kv/{key}", "put", Call(kv::handle_put))
         .summary("Stores the body under a key.")
-        .writes_key(PUT_RESPONSES)
+        .with_key_write_defaults(PUT_RESPONSES)
         .parameters(&["key", "ttl", "timeout", "if_match", "if_absent", "route"])
         .body(BodyKind::Bytes),
     declare_route("DELETE", "/v1/kv/{key}", "delete", Call(kv::handle_delete))
         .summary("Removes a key.")
-        .writes_key(DELETE_RESPONSES)
+        .with_key_write_defaults(DELETE_RESPONSES)
         .parameters(&["key", "timeout", "if_match", "route"]),
     // A key that no path carries is read at `/v1/kv?key64=`, too: that GET is described as the list.
     declare_route("PUT", "/v1/kv", "put64", Call(kv::handle_put))
         .summary("Stores the body under a base64url key.")
-        .writes_key(PUT_RESPONSES)
+        .with_key_write_defaults(PUT_RESPONSES)
         .parameters(&["key64", "ttl", "timeout", "if_match", "if_absent", "route"])
         .body(BodyKind::Bytes),
     declare_route("DELETE", "/v1/kv", "delete64", Call(kv::handle_delete))
         .summary("Removes a base64url key.")
-        .writes_key(DELETE_RESPONSES)
+        .with_key_write_defaults(DELETE_RESPONSES)
         .parameters(&["key64", "timeout", "if_match", "route"]),
     declare_route("GET", "/v1/kv", "list", call!(list::handle_list))
         .summary("Lists keys in order across all shards, a page at a time.")
-        .access("list", RequiredAccess::Read)
+        .with_metric_label_and_access("list", RequiredAccess::Read)
         .parameters(&["prefix", "prefix64", "start", "start64", "cursor", "limit", "values", "timeout"])
         .responses(&[ok_json_response::<ListAnswer>("A page.")])
         .error_statuses(&[400, 503]),
     declare_route("GET", WATCH_PATH, "watch", call!(watch::handle_watch))
         .summary("Streams key changes, from now or after a position.")
-        .access("watch", RequiredAccess::Watch)
+        .with_metric_label_and_access("watch", RequiredAccess::Watch)
         .parameters(&["prefix", "prefix64", "after", "last_event_id", "timeout"])
         .responses(&[(200, "Events.", event_stream_body::<WatchEvent>())])
         .error_statuses(&[400, 503]),
     declare_route("POST", "/v1/publish", "publish", call!(channels::handle_publish))
         .summary("Sends the body to the current subscribers of a channel, at most once.")
-        .access("publish", RequiredAccess::Channel)
+        .with_metric_label_and_access("publish", RequiredAccess::Channel)
         .parameters(&["channel", "timeout"])
         .body(BodyKind::Bytes)
         .responses(&[ok_json_response::<PublishAnswer>("The message was published.")])
         .error_statuses(&[400, 403, 408, 413, 415, 503]),
     declare_route("GET", "/v1/subscribe", "subscribe", Immediate(channels::handle_subscribe))
         .summary("Streams new channel messages, at most once.")
-        .access("subscribe", RequiredAccess::Channel)
+        .with_metric_label_and_access("subscribe", RequiredAccess::Channel)
         .parameters(&["channels", "patterns"])
         .responses(&[(200, "Events.", event_stream_body::<ChannelEvent>())])
         .error_statuses(&[400, 503]),
     declare_route("POST", "/v1/incr/{key}", "increment", call!(kv::handle_incr))
         .summary("Increments a counter.")
-        .increments_key()
+        .with_incr_defaults()
         .parameters(&["key", "timeout", "if_match", "if_absent", "route"]),
     declare_route("POST", "/v1/incr", "increment64", call!(kv::handle_incr))
         .summary("Increments a counter under a base64url key.")
-        .increments_key()
+        .with_incr_defaults()
         .parameters(&["key64", "timeout", "if_match", "if_absent", "route"]),
     declare_route("POST", "/v1/txn", "transact", call!(kv::handle_txn))
         .summary("Runs an atomic transaction in one slot.")
-        .access("txn", RequiredAccess::Write)
+        .with_metric_label_and_access("txn", RequiredAccess::Write)
         .parameters(&["timeout", "route"])
         .body(json_body::<TxnRequest>())
         .responses(&[ok_json_response::<TxnAnswer>("It was executed."), REDIRECT])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507]),
     declare_route("POST", "/v1/command", "command", call!(kv::handle_command))
         .summary("Runs any Redis data command.")
-        .access("command", RequiredAccess::Write)
+        .with_metric_label_and_access("command", RequiredAccess::Write)
         .parameters(&["consistency", "max_staleness", "min_revision", "timeout", "route"])
         .body(json_body::<CommandRequest>())
         .responses(&[ok_json_response::<CommandAnswer>("It was executed."), REDIRECT])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 421, 503, 504, 507]),
-    declare_route("POST", "/v1/mget", "mget", call!(multi_key::serve_multi_key, MultiKeyRequestKind::Mget))
+    declare_route("POST", "/v1/mget", "mget", call!(multi_key::serve_multi_key, MgetOrBatch::Mget))
         .summary("Reads multiple keys independently.")
-        .access("mget", RequiredAccess::Read)
+        .with_metric_label_and_access("mget", RequiredAccess::Read)
         .parameters(&["consistency", "max_staleness", "timeout", "route_many"])
         .body(json_body::<MgetRequest>())
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
-    declare_route("POST", "/v1/batch", "batch", call!(multi_key::serve_multi_key, MultiKeyRequestKind::Batch))
+    declare_route("POST", "/v1/batch", "batch", call!(multi_key::serve_multi_key, MgetOrBatch::Batch))
         .summary("Runs multiple independent operations.")
-        .access("batch", RequiredAccess::Write)
+        .with_metric_label_and_access("batch", RequiredAccess::Write)
         .parameters(&["timeout", "route_many"])
         .body(json_body::<BatchRequest>())
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
     declare_route("POST", "/v1/delete-prefix", "delete_prefix", call!(prefix::handle_delete_prefix))
         .summary("Deletes the keys that begin with a prefix, not atomically.")
-        .access("delete_prefix", RequiredAccess::Write)
+        .with_metric_label_and_access("delete_prefix", RequiredAccess::Write)
         .parameters(&["timeout"])
         .body(json_body::<DeletePrefixRequest>())
         .responses(&[PREFIX_DELETED])
         .error_statuses(&[400, 403, 408, 413, 415, 503, 504, 507]),
     declare_route("GET", "/v1/export", "export", call!(bulk::stream_export))
         .summary("Streams keys and their values as JSON lines.")
-        .access("export", RequiredAccess::Read)
+        .with_metric_label_and_access("export", RequiredAccess::Read)
         .parameters(&["prefix", "export_cursor", "consistency", "max_staleness", "timeout"])
         .responses(&[(200, "A manifest, keys, and an end marker.", BodyKind::Lines)])
         .error_statuses(&[400, 503]),
     declare_route("POST", "/v1/import", "import", call!(bulk::handle_import))
         .summary("Imports the keys of an export.")
-        .access("import", RequiredAccess::Write)
+        .with_metric_label_and_access("import", RequiredAccess::Write)
         .parameters(&["first_line", "only_absent", "timeout"])
         .body(BodyKind::Lines)
         .responses(&[ok_json_response::<ImportAnswer>("All lines are imported.")])
@@ -248,27 +248,27 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .error_statuses(&[400, 403, 408, 409, 413, 415, 503, 504]),
     declare_route("GET", "/v1/cluster", "cluster", View(control::handle_cluster_status))
         .summary("This node's view of the cluster.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<ClusterView>("Its view.")]),
     declare_route("GET", "/v1/cluster/nodes", "nodes", View(control::list_nodes))
         .summary("This node's view of every node: zone, version, replicas, disk.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<NodesView>("Its view.")]),
     declare_route("GET", "/v1/cluster/shards", "shards", View(control::list_shards))
         .summary("This node's view of every shard: its leader, and each replica's reported state.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<ShardsView>("Its view.")]),
     declare_route("GET", "/v1/routing", "routing", View(control::handle_routing))
         .summary("The routing table: slots, shards and leaders.")
-        .access("node", RequiredAccess::Login)
+        .with_metric_label_and_access("node", RequiredAccess::Login)
         .responses(&[ok_json_response::<Routing>("The table.")]),
     declare_route("GET", "/v1/limits", "limits", View(control::handle_limits))
         .summary("The limits that apply to clients.")
-        .access("node", RequiredAccess::Login)
+        .with_metric_label_and_access("node", RequiredAccess::Login)
         .responses(&[ok_json_response::<Limits>("The limits.")]),
     declare_route("GET", "/v1/cache", "cache", View(cache::handle_cache_stats))
         .summary("This node's cache statistics.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<CacheView>("The statistics.")]),
     declare_route("GET", "/v1/cache/keys", "topKeys", call!(cache::handle_top_keys))
         .summary("The largest or most used keys in the shards this node leads.")
@@ -277,7 +277,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .error_statuses(&[400]),
     declare_route("GET", "/v1/eviction", "eviction", View(cache::handle_get_eviction))
         .summary("The eviction policy.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<Eviction>("The policy.")]),
     declare_route("PUT", "/v1/eviction", "setEviction", call!(cache::handle_set_eviction))
         .summary("Sets the eviction policy.")
@@ -290,14 +290,14 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .responses(NAMESPACES),
     declare_route("PUT", "/v1/namespaces/{name}", "setNamespace", call!(namespaces::handle_set_namespace))
         .summary("Creates a namespace, or replaces all its settings.")
-        .changes_namespaces()
+        .with_namespace_change_docs()
         .body(json_body::<NamespaceRequest>()),
     declare_route("DELETE", "/v1/namespaces/{name}", "deleteNamespace", call!(namespaces::handle_delete_namespace))
         .summary("Deletes a namespace, but keeps its keys.")
-        .changes_namespaces(),
+        .with_namespace_change_docs(),
     declare_route("GET", "/v1/version", "version", View(control::handle_version))
         .summary("The node's version.")
-        .access("node", RequiredAccess::Login)
+        .with_metric_label_and_access("node", RequiredAccess::Login)
         .responses(&[ok_json_response::<Version>("The version.")]),
     declare_route("GET", "/v1/shards/{id}/hash", "hash", call!(shards::handle_shard_hash))
         .summary("The hash of the local replica's state.")
@@ -317,47 +317,49 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .error_statuses(&[400, 403, 404, 408, 413, 503, 504]),
     declare_route("GET", "/livez", "livez", View(control::handle_livez))
         .summary("Liveness probe.")
-        .access("node", RequiredAccess::Nothing)
+        .with_metric_label_and_access("node", RequiredAccess::Nothing)
         .responses(&[(200, "The process is alive.", BodyKind::Text)]),
     declare_route("GET", "/readyz", "readyz", View(control::handle_readyz))
         .summary("Readiness probe.")
-        .access("node", RequiredAccess::Nothing)
+        .with_metric_label_and_access("node", RequiredAccess::Nothing)
         .responses(&[(200, "The node is ready.", BodyKind::Text)])
         .error_statuses(&[503]),
     declare_route("GET", "/metrics", "metrics", Immediate(control::handle_metrics))
         .summary("Metrics.")
-        .access("node", RequiredAccess::Login)
+        .with_metric_label_and_access("node", RequiredAccess::Login)
         .responses(&[(200, "Text in the requested format.", BodyKind::Metrics)]),
     declare_route("GET", "/openapi.json", "openapi", View(control::handle_openapi))
         .summary("This document.")
-        .access("node", RequiredAccess::Login)
+        .with_metric_label_and_access("node", RequiredAccess::Login)
         .responses(&[ok_json_response::<Map<String, Value>>("OpenAPI 3.1.")]),
     declare_route("POST", "/v1/cluster/nodes", "addNode", call!(membership::add_node))
         .summary("Adds or replaces a node.")
-        .changes_cluster()
+        .with_cluster_change_docs()
         .body(json_body::<JoinRequest>())
         .error_statuses(&[400, 403, 404, 408, 409, 412, 413, 415, 503, 504]),
-    declare_route("DELETE", "/v1/cluster/nodes/{id}", "removeNode", REMOVE).summary("Removes a node.").changes_node(),
+    declare_route("DELETE", "/v1/cluster/nodes/{id}", "removeNode", REMOVE)
+        .summary("Removes a node.")
+        .with_node_change_docs(),
     declare_route("POST", "/v1/cluster/nodes/{id}/drain", "drainNode", DRAIN)
         .summary("Moves leadership off a node and gives it no new replicas.")
-        .changes_node(),
+        .with_node_change_docs(),
     declare_route("POST", "/v1/cluster/nodes/{id}/undrain", "undrainNode", UNDRAIN)
         .summary("Returns a drained node to service.")
-        .changes_node(),
+        .with_node_change_docs(),
     declare_route("POST", "/v1/placement/pause", "pausePlacement", PAUSE)
         .summary("Pauses replica moves.")
-        .changes_cluster(),
+        .with_cluster_change_docs(),
     declare_route("POST", "/v1/placement/resume", "resumePlacement", RESUME)
         .summary("Resumes replica moves.")
-        .changes_cluster(),
+        .with_cluster_change_docs(),
     declare_route("GET", "/v1/operations", "operations", View(membership::handle_list_operations))
         .summary("Recent administrative operations.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<Operations>("Oldest first.")])
         .error_statuses(&[503]),
     declare_route("GET", "/v1/operations/{id}", "operation", Immediate(membership::handle_get_operation))
         .summary("An operation's progress.")
-        .access("cluster", RequiredAccess::Login)
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .parameters(&["operation"])
         .responses(&[ok_json_response::<Operation>("The operation.")])
         .error_statuses(&[404, 503]),
@@ -367,26 +369,26 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .error_statuses(&[503]),
     declare_route("POST", "/v1/users/{name}", "setUser", call!(users::handle_set_user))
         .summary("Creates or changes a user.")
-        .changes_users()
+        .with_user_change_docs()
         .body(json_body::<UserRequest>()),
-    declare_route("DELETE", "/v1/users/{name}", "deleteUser", call!(users::handle_delete))
+    declare_route("DELETE", "/v1/users/{name}", "deleteUser", call!(users::delete_user_role_or_token))
         .summary("Deletes a user.")
-        .changes_users(),
+        .with_user_change_docs(),
     declare_route("POST", "/v1/users/{name}/tokens/{token}", "createToken", call!(users::handle_create_token))
         .summary("Creates a token.")
-        .changes_users()
+        .with_user_change_docs()
         .parameters(&["name", "token_name", "timeout"])
         .body(json_body::<TokenRequest>())
         .responses(&[(201, "The token.", json_body::<NewToken>())]),
-    declare_route("DELETE", "/v1/users/{name}/tokens/{token}", "revokeToken", call!(users::handle_delete))
+    declare_route("DELETE", "/v1/users/{name}/tokens/{token}", "revokeToken", call!(users::delete_user_role_or_token))
         .summary("Revokes a token.")
-        .changes_users()
+        .with_user_change_docs()
         .parameters(&["name", "token_name", "timeout"]),
     declare_route("PUT", "/v1/roles/{name}", "setRole", call!(users::handle_set_role))
         .summary("Creates or replaces a role.")
-        .changes_users()
+        .with_user_change_docs()
         .body(json_body::<RoleRequest>()),
-    declare_route("DELETE", "/v1/roles/{name}", "deleteRole", call!(users::handle_delete))
+    declare_route("DELETE", "/v1/roles/{name}", "deleteRole", call!(users::delete_user_role_or_token))
         .summary("Deletes a role.")
-        .changes_users(),
+        .with_user_change_docs(),
 ];

@@ -46,7 +46,7 @@ struct BodyReservationState {
 
 /// A body that waits for memory: for its bytes once it turns out to be large, and for its values
 /// before it ends.
-struct MeteredBody {
+struct MemoryReservingRequestBody {
     body: Body,
     upload: BodyReservation,
     read_bytes: u64,
@@ -83,7 +83,7 @@ impl BodyReservation {
         }
         let permits = u32::try_from(bytes / PERMIT_BYTES as u64).expect("a few MiB");
         let upload = Self { route: route.name, progress: Arc::default() };
-        *body = Body::new(MeteredBody {
+        *body = Body::new(MemoryReservingRequestBody {
             body: std::mem::take(body),
             upload: upload.clone(),
             read_bytes: 0,
@@ -96,7 +96,7 @@ impl BodyReservation {
     }
 
     /// Fails if the body was withheld from the handler, whose own error does not say why.
-    pub(super) fn finish(self) -> Result<(), Box<Problem>> {
+    pub(super) fn fail_if_starved_or_over_limit(self) -> Result<(), Box<Problem>> {
         let progress = self.lock_state();
         if progress.has_too_many_values {
             let detail = format!("the body has more than {VALUES_MAX} JSON values");
@@ -144,7 +144,7 @@ impl JsonValueCounter {
     }
 }
 
-impl HttpBody for MeteredBody {
+impl HttpBody for MemoryReservingRequestBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -203,7 +203,7 @@ mod tests {
         let route = ROUTES.iter().find(|it| it.name == route).unwrap();
         let upload = BodyReservation::meter_body(&mut body, route, capacity);
         let read = read_body(body, 8 << 20, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await;
-        let finished = upload.clone().map_or(Ok(()), BodyReservation::finish);
+        let finished = upload.clone().map_or(Ok(()), BodyReservation::fail_if_starved_or_over_limit);
         finished.and(read).map(|_| upload).map_err(|problem| problem.status)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use steadfast_raft::sys::runtime::{RuntimeThreads, Task, spawn};
+use steadfast_raft::sys::runtime::{RuntimeHandlePool, Task, spawn};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -64,7 +64,7 @@ pub(crate) struct ClientListener {
 struct Acceptor<P> {
     protocol: Arc<P>,
     tls: Option<TlsContext>,
-    threads: RuntimeThreads,
+    threads: RuntimeHandlePool,
     phase: watch::Receiver<ShutdownPhase>,
     warned_at: Option<Instant>,
 }
@@ -81,7 +81,7 @@ impl AcceptedSocket {
             self.stream.set_nodelay(true)?;
             SockRef::from(&self.stream).set_tcp_keepalive(&KEEPALIVE)?;
             let Some(tls) = &self.tls else { return Ok((MaybeTlsStream::Plain(self.stream), false)) };
-            let stream = timeout(time_max, tls.accept(self.stream, TlsPortKind::Clients)).await??;
+            let stream = timeout(time_max, tls.accept_tls_or_plaintext(self.stream, TlsPortKind::Clients)).await??;
             let lacks_tls = stream.is_plaintext() && !tls.allows_plaintext();
             io::Result::Ok((stream, lacks_tls))
         };
@@ -102,7 +102,7 @@ impl ClientListener {
         socket: TcpListener,
         protocol: P,
         tls: Option<TlsContext>,
-        threads: RuntimeThreads,
+        threads: RuntimeHandlePool,
     ) -> Self {
         let (sender, phase) = watch::channel(ShutdownPhase::Serving);
         let protocol = Arc::new(protocol);
@@ -160,7 +160,7 @@ impl<P: ClientProtocolServer> Acceptor<P> {
         let connections = Arc::clone(self.protocol.connections());
         match connections.when_full {
             ConnectionLimitPolicy::EvictIdle => {
-                let permit = connections.acquire_permit().await;
+                let permit = connections.acquire_permit_evicting_idle().await;
                 let (stream, remote) = self.accept(socket).await;
                 self.spawn_connection(stream, remote, permit);
             }
@@ -192,7 +192,7 @@ impl<P: ClientProtocolServer> Acceptor<P> {
                 tracing::warn!(%error, protocol = P::NAME, "cannot accept connections; retrying");
                 self.warned_at = Some(Instant::now());
             }
-            self.protocol.connections().evict_idle();
+            self.protocol.connections().evict_longest_idle();
             sleep(ACCEPT_PAUSE).await;
         }
     }

@@ -79,7 +79,7 @@ impl MemoryReservation {
     }
 
     /// Whether it holds memory that another client waits for.
-    pub(crate) fn has_waiters(&self) -> bool {
+    pub(crate) fn holds_memory_others_wait_for(&self) -> bool {
         !self.is_empty() && 0 < self.budget.waiting.load(Relaxed)
     }
 
@@ -127,7 +127,7 @@ impl SlowClientTimeBudget {
     pub(crate) const INITIAL: Self = Self(STALL_ALLOWANCE_MIN);
 
     /// Records that the node waited so long for the client to send or read so many bytes.
-    pub(crate) fn record_transfer(&mut self, bytes: usize, waited: Duration) {
+    pub(crate) fn credit_bytes_and_debit_wait(&mut self, bytes: usize, waited: Duration) {
         let earned = Duration::from_secs_f64(bytes as f64 / RATE_MIN_BYTES_PER_S);
         let left = (self.0 + earned).saturating_sub(waited.min(STALL_CHECK_INTERVAL));
         self.0 = left.min(STALL_ALLOWANCE_MAX);

@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const UNSENT_BYTES_MAX: usize = 32 << 20;
 /// How long a client may read nothing before it counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(10);
-/// Sentinel for "unset" in the time stamps of [`ConnectionState`].
+/// Sentinel for "unset" in the time stamps of [`ConnectionTableEntry`].
 const UNSET: u64 = u64::MAX;
 
 /// What a port at its limit does with a new connection.
@@ -55,15 +55,15 @@ pub(crate) struct ConnectionTable {
     rejected_count: AtomicU64,
     /// Times are counted from here, in microseconds.
     began: Instant,
-    index: Mutex<IdleConnectionIndex>,
+    lock_idle_index: Mutex<IdleConnectionIndex>,
     /// Bytes of large responses, unsent or being built.
     pub(super) unsent_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct IdleConnectionIndex {
-    /// Keyed by [`ConnectionState::indexed_at`] and [`ConnectionState::number`].
-    by_idle_since: BTreeMap<(u64, u64), Arc<ConnectionState>>,
+    /// Keyed by [`ConnectionTableEntry::indexed_at`] and [`ConnectionTableEntry::number`].
+    by_idle_since: BTreeMap<(u64, u64), Arc<ConnectionTableEntry>>,
     next_number: u64,
     /// When a search last found no idle client.
     last_failed_search: Option<Instant>,
@@ -71,7 +71,7 @@ struct IdleConnectionIndex {
 
 /// What the table knows of one connection.
 #[derive(Debug)]
-pub(crate) struct ConnectionState {
+pub(crate) struct ConnectionTableEntry {
     pub(crate) address: IpAddr,
     /// It has a spare slot, good for one probe or operator request.
     pub(crate) is_spare: bool,
@@ -90,7 +90,7 @@ pub(crate) struct ConnectionState {
 /// A connection's place within the limit, released on drop.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
-    state: Arc<ConnectionState>,
+    state: Arc<ConnectionTableEntry>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -107,18 +107,18 @@ impl ConnectionTable {
             permits: Arc::new(Semaphore::new((connections_max + spare) as usize)),
             rejected_count: AtomicU64::new(0),
             began: Instant::now(),
-            index: Mutex::default(),
+            lock_idle_index: Mutex::default(),
             unsent_bytes: AtomicUsize::new(0),
         })
     }
 
     /// Waits for a free slot, evicting idle clients.
-    pub(crate) async fn acquire_permit(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire_permit_evicting_idle(&self) -> OwnedSemaphorePermit {
         loop {
             if let Some(permit) = self.try_acquire_permit() {
                 return permit;
             }
-            self.evict_idle();
+            self.evict_longest_idle();
             let freed = Arc::clone(&self.permits).acquire_owned();
             if let Ok(permit) = timeout(POLL_INTERVAL, freed).await {
                 return permit.expect("nothing closes this semaphore");
@@ -148,12 +148,12 @@ impl ConnectionTable {
     /// Registers a connection.
     pub(crate) fn register(self: &Arc<Self>, address: IpAddr, permit: OwnedSemaphorePermit) -> ConnectionSlot {
         let is_full = self.permits.available_permits() < self.spare as usize;
-        let is_spare = is_full && !self.evict_idle();
-        let now = self.now();
-        let mut index = self.index();
+        let is_spare = is_full && !self.evict_longest_idle();
+        let now = self.micros_since_start();
+        let mut index = self.lock_idle_index();
         let number = index.next_number;
         index.next_number += 1;
-        let state = Arc::new(ConnectionState {
+        let state = Arc::new(ConnectionTableEntry {
             address,
             is_spare,
             table: Arc::clone(self),
@@ -171,13 +171,13 @@ impl ConnectionTable {
     }
 
     /// Evicts the longest-idle client, if the port does so. Returns whether there was one.
-    pub(super) fn evict_idle(&self) -> bool {
-        let mut index = self.index();
+    pub(super) fn evict_longest_idle(&self) -> bool {
+        let mut index = self.lock_idle_index();
         let has_just_failed = index.last_failed_search.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
         if has_just_failed || self.when_full != ConnectionLimitPolicy::EvictIdle {
             return false;
         }
-        let (now, idle_min) = (self.now(), to_micros(IDLE_MIN));
+        let (now, idle_min) = (self.micros_since_start(), to_micros(IDLE_MIN));
         while let Some(first) = index.by_idle_since.first_entry() {
             let ((indexed_at, number), idle_since) = (*first.key(), first.get().idle_since.load(Relaxed));
             // All others are indexed later, and none has been idle for longer.
@@ -199,8 +199,8 @@ impl ConnectionTable {
 
     /// Disconnects the longest-stalled readers until `excess` bytes are free.
     pub(super) fn disconnect_stalled(&self, mut excess: usize) {
-        let Some(since) = self.now().checked_sub(to_micros(STALL_TIME)) else { return };
-        let index = self.index();
+        let Some(since) = self.micros_since_start().checked_sub(to_micros(STALL_TIME)) else { return };
+        let index = self.lock_idle_index();
         let mut slow: Vec<_> = index
             .by_idle_since
             .values()
@@ -222,22 +222,22 @@ impl ConnectionTable {
         }
     }
 
-    fn now(&self) -> u64 {
+    fn micros_since_start(&self) -> u64 {
         to_micros(self.began.elapsed())
     }
 
-    fn index(&self) -> MutexGuard<'_, IdleConnectionIndex> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_idle_index(&self) -> MutexGuard<'_, IdleConnectionIndex> {
+        self.lock_idle_index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl ConnectionState {
+impl ConnectionTableEntry {
     pub(crate) fn begin_request(&self) {
         self.idle_since.store(UNSET, Relaxed);
     }
 
     pub(crate) fn end_request(&self) {
-        self.idle_since.store(self.table.now(), Relaxed);
+        self.idle_since.store(self.table.micros_since_start(), Relaxed);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -245,7 +245,7 @@ impl ConnectionState {
     }
 
     /// Whether it has never sent a request.
-    pub(crate) fn has_sent_nothing(&self) -> bool {
+    pub(crate) fn has_had_no_request(&self) -> bool {
         self.idle_since.load(Relaxed) == self.connected_at
     }
 
@@ -253,7 +253,7 @@ impl ConnectionState {
     pub(crate) fn begin_large_response(&self, bytes: usize) {
         self.end_large_response();
         self.response_bytes.store(bytes, Relaxed);
-        self.sending_since.store(self.table.now(), Relaxed);
+        self.sending_since.store(self.table.micros_since_start(), Relaxed);
         let all = self.table.unsent_bytes.fetch_add(bytes, Relaxed) + bytes;
         if UNSENT_BYTES_MAX < all {
             self.table.disconnect_stalled(all - UNSENT_BYTES_MAX);
@@ -261,7 +261,7 @@ impl ConnectionState {
     }
 
     pub(crate) fn record_send_progress(&self) {
-        self.sending_since.store(self.table.now(), Relaxed);
+        self.sending_since.store(self.table.micros_since_start(), Relaxed);
     }
 
     pub(crate) fn end_large_response(&self) {
@@ -283,9 +283,9 @@ impl ConnectionState {
 }
 
 impl Deref for ConnectionSlot {
-    type Target = Arc<ConnectionState>;
+    type Target = Arc<ConnectionTableEntry>;
 
-    fn deref(&self) -> &Arc<ConnectionState> {
+    fn deref(&self) -> &Arc<ConnectionTableEntry> {
         &self.state
     }
 }
@@ -293,7 +293,7 @@ impl Deref for ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         // Its key in the index changes under this lock.
-        let mut index = self.state.table.index();
+        let mut index = self.state.table.lock_idle_index();
         index.by_idle_since.remove(&(self.state.indexed_at.load(Relaxed), self.state.number));
     }
 }
@@ -318,7 +318,7 @@ mod tests {
     }
 
     async fn register_connection(table: &Arc<ConnectionTable>) -> ConnectionSlot {
-        table.register(IpAddr::from([127, 0, 0, 1]), table.acquire_permit().await)
+        table.register(IpAddr::from([127, 0, 0, 1]), table.acquire_permit_evicting_idle().await)
     }
 
     fn eviction_flags(connections: &[ConnectionSlot]) -> Vec<bool> {
@@ -352,7 +352,7 @@ mod tests {
         assert_eq!(eviction_flags(&connections), [false, false, false, true, false, false, false]);
         drop(connections);
         assert!(!register_connection(&table).await.is_spare);
-        assert!(table.index().by_idle_since.is_empty(), "nobody is remembered");
+        assert!(table.lock_idle_index().by_idle_since.is_empty(), "nobody is remembered");
     }
 
     #[tokio::test(start_paused = true)]
@@ -375,7 +375,7 @@ mod tests {
             ConnectionTable::new(Some(2), &ClientMemoryPools::new(None), ConnectionLimitPolicy::Reject(b"full"));
         let connections = [register_connection(&table).await, register_connection(&table).await];
         advance(2 * IDLE_MIN).await;
-        assert!(table.try_acquire_permit().is_none() && !table.evict_idle());
+        assert!(table.try_acquire_permit().is_none() && !table.evict_longest_idle());
         assert!(connections.iter().all(|slot| !slot.is_spare));
     }
 

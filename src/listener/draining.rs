@@ -47,7 +47,7 @@ impl DrainSignal {
         Self { phase, reader }
     }
 
-    pub(crate) async fn wait(&mut self) {
+    pub(crate) async fn wait_for_drain_or_client_eof(&mut self) {
         let client_ended = async {
             match &self.reader {
                 Some(reader) => reader.wait_for_eof().await,

@@ -21,7 +21,7 @@ pub(crate) use budget::{
     ClientMemoryBudget, MemoryReservation, SMALL_BYTES, STALL_CHECK_INTERVAL, SlowClientTimeBudget,
 };
 pub(crate) use connections::{
-    CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionSlot, ConnectionState, ConnectionTable, SPARE_CONNECTIONS,
+    CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionSlot, ConnectionTable, ConnectionTableEntry, SPARE_CONNECTIONS,
 };
 pub(crate) use draining::{DrainSignal, ShutdownPhase};
 pub(crate) use responses::{ResponseBudget, ResponseReservation};

@@ -56,13 +56,13 @@ impl ResponseBudget {
     /// Reserves memory for the next page: a fraction of what is left.
     pub(crate) fn reserve_page(self: &Arc<Self>) -> ResponseReservation {
         let left = UNSENT_BYTES_MAX.saturating_sub(self.held_bytes());
-        let share = self.reserve_values();
+        let share = self.new_empty_reservation();
         share.try_reserve((left / PAGE_DIVISOR).clamp(PAGE_BYTES_MIN, limits::PAGE_BYTES_MAX));
         share
     }
 
     /// Returns a reservation that grows value by value.
-    pub(crate) fn reserve_values(self: &Arc<Self>) -> ResponseReservation {
+    pub(crate) fn new_empty_reservation(self: &Arc<Self>) -> ResponseReservation {
         ResponseReservation { budget: Arc::clone(self), bytes: AtomicUsize::new(0) }
     }
 
@@ -71,7 +71,7 @@ impl ResponseBudget {
     }
 
     /// Waits for room, disconnecting stalled clients. Later callers wait until the guard is dropped.
-    pub(crate) async fn wait_for_capacity(&self, bytes: usize) -> MutexGuard<'_, ()> {
+    pub(crate) async fn evict_stalled_until_room_for(&self, bytes: usize) -> MutexGuard<'_, ()> {
         let first = self.queue.lock().await;
         while let excess @ 1.. = self.excess_bytes_after(bytes) {
             self.connections.disconnect_stalled(excess);
@@ -140,7 +140,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn multi_key_responses_get_at_least_one_value_when_memory_is_short() {
         let budget = unlimited_budget();
-        let responses: Vec<_> = (0..40).map(|_| budget.reserve_values()).collect();
+        let responses: Vec<_> = (0..40).map(|_| budget.new_empty_reservation()).collect();
         let taken: Vec<_> = responses.iter().map(|it| (0..15).filter(|_| it.try_reserve(1 << 20)).count()).collect();
         assert_eq!(taken[..9], [15, 15, 15, 15, 15, 15, 15, 15, 8]);
         assert!(taken[9..].iter().all(|values| *values == 1), "{taken:?}");

@@ -128,7 +128,7 @@ impl SharedSocketReadHalf {
     /// Waits until the client half-closes or disconnects. Unread input hides that.
     pub(crate) async fn wait_for_eof(&self) {
         poll_fn(|context| {
-            match ready!(self.lock().poll_peek(context)) {
+            match ready!(self.lock().poll_has_data_before_eof(context)) {
                 Ok(false) | Err(_) => Poll::Ready(()),
                 // The task that reads it gets the next wake-up.
                 Ok(true) => Poll::Pending,

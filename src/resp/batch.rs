@@ -8,13 +8,13 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::limit;
 use tokio::time::Instant;
 
 use super::clients::RedisClientInfo;
 use super::port::RedisPortState;
-use super::split::concatenate_replies;
+use super::split::sum_or_concat_replies;
 
 /// Bytes of calls at which a batch is full.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -26,9 +26,9 @@ pub(super) struct PipelinedCall {
     pub(super) position: usize,
     pub(super) slot: Slot,
     pub(super) writes: bool,
-    call: RedisCall,
+    call: RedisOpcodeAndArgs,
     /// Further calls, if it has too many keys for one. They are atomic with the first.
-    overflow: Vec<RedisCall>,
+    overflow: Vec<RedisOpcodeAndArgs>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,14 +61,14 @@ pub(super) struct WriteBatchLimits {
 #[derive(Debug)]
 pub(super) enum ShardBatchOutcome {
     /// The outputs of its commands; for reads, of as many as fitted.
-    Replies(Vec<CallReply>),
+    Replies(Vec<RedisReply>),
     /// Nothing was applied, but batches of up to this many of its commands may succeed.
     TooLarge(usize),
     Failed(RequestError),
 }
 
 impl PipelinedCall {
-    pub(super) fn new(position: usize, call: RedisCall, overflow: Vec<RedisCall>) -> Self {
+    pub(super) fn new(position: usize, call: RedisOpcodeAndArgs, overflow: Vec<RedisOpcodeAndArgs>) -> Self {
         let slot = call.slot().expect("it was checked to name a key");
         Self { position, slot, writes: call.is_write(), call, overflow }
     }
@@ -88,7 +88,11 @@ impl ShardBatch {
     }
 
     /// Adds the shard's next command, or hands it back.
-    pub(super) fn push(&mut self, next: PipelinedCall, bounds: WriteBatchLimits) -> Option<PipelinedCall> {
+    pub(super) fn push_or_close_and_return(
+        &mut self,
+        next: PipelinedCall,
+        bounds: WriteBatchLimits,
+    ) -> Option<PipelinedCall> {
         self.bytes += next.call.encoded_bytes();
         self.is_closed = self.is_closed || !self.can_accept(&next, bounds);
         if self.is_closed {
@@ -129,7 +133,7 @@ impl ShardBatch {
         let has_overflow = !self.commands[0].overflow.is_empty();
         let is_logged = self.has_writes() || has_overflow;
         // They are lent, and put back below.
-        let lend = |it: &mut PipelinedCall| RedisCall { args: std::mem::take(&mut it.call.args), ..it.call };
+        let lend = |it: &mut PipelinedCall| RedisOpcodeAndArgs { args: std::mem::take(&mut it.call.args), ..it.call };
         let mut calls: Vec<_> = self.commands.iter_mut().map(lend).collect();
         calls.extend(self.commands[0].overflow.iter().cloned());
         let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);
@@ -145,21 +149,23 @@ impl ShardBatch {
         let count = self.commands.len();
         let outcome = match result {
             Ok(outputs) => match limit::find_abort_error(&outputs) {
-                None if has_overflow => ShardBatchOutcome::Replies(vec![concatenate_replies(outputs)]),
+                None if has_overflow => ShardBatchOutcome::Replies(vec![sum_or_concat_replies(outputs)]),
                 None => ShardBatchOutcome::Replies(outputs),
-                Some(why) if has_overflow => ShardBatchOutcome::Replies(vec![why.into_cause().into()]),
+                Some(why) if has_overflow => ShardBatchOutcome::Replies(vec![why.into_rollback_cause().into()]),
                 // Each attempt may run a script until its time is up.
                 Some(_) if calls.iter().any(|it| it.as_script().is_some()) => ShardBatchOutcome::TooLarge(1),
                 Some(_) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
             },
-            Err(error) if is_logged && 1 < count && is_caused_by_commands(&error) => {
+            Err(error) if is_logged && 1 < count && is_acl_or_space_refusal(&error) => {
                 ShardBatchOutcome::TooLarge(count.div_ceil(4))
             }
             Err(error) => ShardBatchOutcome::Failed(error),
         };
         match &outcome {
-            ShardBatchOutcome::Replies(outputs) => port.record_calls(&calls, outputs, client, started.elapsed()),
-            ShardBatchOutcome::Failed(_) => port.record_calls(&calls, &[], client, started.elapsed()),
+            ShardBatchOutcome::Replies(outputs) => {
+                port.record_command_stats(&calls, outputs, client, started.elapsed())
+            }
+            ShardBatchOutcome::Failed(_) => port.record_command_stats(&calls, &[], client, started.elapsed()),
             ShardBatchOutcome::TooLarge(_) => {}
         }
         self.commands.iter_mut().zip(calls).for_each(|(command, call)| command.call = call);
@@ -168,7 +174,7 @@ impl ShardBatch {
 }
 
 /// Whether an error is about the commands that were sent, rather than the shard's availability.
-pub(super) fn is_caused_by_commands(error: &RequestError) -> bool {
+pub(super) fn is_acl_or_space_refusal(error: &RequestError) -> bool {
     matches!(
         error,
         RequestError::NotApplied(

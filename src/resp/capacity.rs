@@ -7,12 +7,12 @@
 //! | parked | what a client may keep for ever: transactions, watched keys, blocked commands | the request is refused |
 //!
 //! Up to [`SMALL_BYTES`] of each are not counted. While others wait for a budget, a client that holds some of it must
-//! keep sending or reading ([`ConnectionMemory::is_stalling`]). Time spent waiting for the node never counts against a
+//! keep sending or reading ([`ConnectionMemory::is_slow_and_blocking_others`]). Time spent waiting for the node never counts against a
 //! client.
 //!
 //! The reply to a write cannot be dropped, and its size is not known beforehand. One that finds no room counts as
 //! overdraft, and once that is large, such writes reserve their room first. With a memory limit, only so many are in
-//! flight at once ([`ConnectionMemory::acquire_write_permit`]).
+//! flight at once ([`ConnectionMemory::reserve_in_flight_reply_bytes`]).
 //!
 //! # No deadlock
 //!
@@ -115,19 +115,20 @@ impl ConnectionMemory {
     }
 
     /// Counts a parsed command, until [`ConnectionMemory::release_commands`].
-    pub(super) fn count_command(&mut self, bytes: usize) {
+    pub(super) fn add_command_bytes(&mut self, bytes: usize) {
         self.command_bytes += bytes;
     }
 
     /// Whether all its commands are covered, and `bytes` more.
-    pub(super) fn covers_commands_plus(&self, bytes: usize) -> bool {
+    pub(super) fn input_reservation_has_room_for(&self, bytes: usize) -> bool {
         self.commands.has_overflow_permit() || self.unparked_bytes + self.command_bytes + bytes <= self.commands.bytes()
     }
 
     /// Reserves `bytes` more for commands, if that needs no wait.
     pub(super) fn try_reserve_input(&mut self, bytes: usize) -> bool {
         let total = self.unparked_bytes + self.command_bytes + bytes;
-        self.covers_commands_plus(bytes) || self.commands.try_resize(total + total.min(COMMAND_HEADROOM_BYTES))
+        self.input_reservation_has_room_for(bytes)
+            || self.commands.try_resize(total + total.min(COMMAND_HEADROOM_BYTES))
     }
 
     /// Waits until `bytes` more are reserved for commands.
@@ -137,7 +138,7 @@ impl ConnectionMemory {
     }
 
     /// Moves the commands to the parked budget, with `bytes` more, before one of them blocks. Returns whether they fit.
-    pub(super) fn park_commands(&mut self, bytes: usize) -> bool {
+    pub(super) fn try_move_input_to_parked_pool(&mut self, bytes: usize) -> bool {
         self.blocked.try_resize(self.command_bytes + bytes) && self.commands.try_resize(0)
     }
 
@@ -151,7 +152,7 @@ impl ConnectionMemory {
     }
 
     /// Counts `bytes` in total for replies. Returns whether they fit; if not, they count as overdraft.
-    pub(super) fn try_reserve_replies(&mut self, bytes: usize) -> bool {
+    pub(super) fn reserve_replies_or_overdraw(&mut self, bytes: usize) -> bool {
         let fits = bytes <= CLIENT_REPLIES_BYTES_MAX
             && (self.replies.try_resize(bytes)
                 || self.replies.has_overflow_permit() && bytes <= self.replies.bytes() + limits::REPLY_BYTES_MAX);
@@ -166,7 +167,7 @@ impl ConnectionMemory {
 
     /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The reservation must be dropped once
     /// these are counted, and before anything waits for the client.
-    pub(super) async fn acquire_write_permit(
+    pub(super) async fn reserve_in_flight_reply_bytes(
         &self,
         reply_bytes_max: impl FnOnce() -> usize,
     ) -> Option<MemoryReservation> {
@@ -178,7 +179,7 @@ impl ConnectionMemory {
     }
 
     /// Whether a write that may have a large reply must reserve memory first.
-    pub(super) fn is_overdrawn(&self) -> bool {
+    pub(super) fn is_shared_reply_pool_overdrawn(&self) -> bool {
         self.capacity.replies.pool.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)
     }
 
@@ -196,23 +197,23 @@ impl ConnectionMemory {
     }
 
     /// Whether another client waits for memory that this one holds.
-    pub(super) fn has_waiters(&self) -> bool {
-        let delays_writes = 0 < self.overdraft_bytes && self.is_overdrawn();
-        self.commands.has_waiters() || self.replies.has_waiters() || delays_writes
+    pub(super) fn holds_memory_others_wait_for(&self) -> bool {
+        let delays_writes = 0 < self.overdraft_bytes && self.is_shared_reply_pool_overdrawn();
+        self.commands.holds_memory_others_wait_for() || self.replies.holds_memory_others_wait_for() || delays_writes
     }
 
     /// Records that the node waited so long for the client to send or read so many bytes.
-    pub(super) fn record_transfer(&mut self, bytes: usize, waited: Duration) {
+    pub(super) fn update_slow_client_allowance(&mut self, bytes: usize, waited: Duration) {
         if self.is_empty() {
             self.stall_allowance = SlowClientTimeBudget::INITIAL;
         } else {
-            self.stall_allowance.record_transfer(bytes, waited);
+            self.stall_allowance.credit_bytes_and_debit_wait(bytes, waited);
         }
     }
 
     /// Whether the client is too slow with memory that others wait for.
-    pub(super) fn is_stalling(&self) -> bool {
-        self.stall_allowance.is_exhausted() && self.has_waiters()
+    pub(super) fn is_slow_and_blocking_others(&self) -> bool {
+        self.stall_allowance.is_exhausted() && self.holds_memory_others_wait_for()
     }
 }
 
@@ -258,12 +259,12 @@ mod tests {
     #[tokio::test]
     async fn resp_replies_beyond_the_memory_budget_count_as_overdraft() {
         let mut clients = test_connections(30);
-        let kept = clients.iter_mut().map(|it| usize::from(it.try_reserve_replies(MIB))).sum::<usize>();
+        let kept = clients.iter_mut().map(|it| usize::from(it.reserve_replies_or_overdraw(MIB))).sum::<usize>();
         assert_eq!(kept, 16);
-        assert!(clients[0].is_overdrawn());
-        assert!(clients[kept..].iter_mut().all(|it| it.try_reserve_replies(SMALL_BYTES)));
-        assert!(!clients[0].is_overdrawn());
-        assert!(clients[0].try_reserve_replies(MIB / 2) && clients[kept].try_reserve_replies(MIB / 2));
+        assert!(clients[0].is_shared_reply_pool_overdrawn());
+        assert!(clients[kept..].iter_mut().all(|it| it.reserve_replies_or_overdraw(SMALL_BYTES)));
+        assert!(!clients[0].is_shared_reply_pool_overdrawn());
+        assert!(clients[0].reserve_replies_or_overdraw(MIB / 2) && clients[kept].reserve_replies_or_overdraw(MIB / 2));
         clients.truncate(1);
         assert_eq!(clients[0].capacity.held_bytes(), MIB / 2);
     }
@@ -281,18 +282,18 @@ mod tests {
     #[tokio::test]
     async fn a_slow_client_counts_as_stalling_only_while_others_wait() {
         let [mut slow, mut steady, mut waiter] = test_connections(3).try_into().expect("three");
-        assert!(slow.try_reserve_replies(16 * MIB));
+        assert!(slow.reserve_replies_or_overdraw(16 * MIB));
         assert_eq!(steady.reserve_replies(MIB).await, Ok(()));
         for _ in 0..100 {
-            slow.record_transfer(100, STALL_CHECK_INTERVAL);
-            steady.record_transfer(32 << 10, STALL_CHECK_INTERVAL);
+            slow.update_slow_client_allowance(100, STALL_CHECK_INTERVAL);
+            steady.update_slow_client_allowance(32 << 10, STALL_CHECK_INTERVAL);
         }
         // The node was paused.
-        steady.record_transfer(0, Duration::from_secs(60));
-        assert!(!slow.is_stalling());
+        steady.update_slow_client_allowance(0, Duration::from_secs(60));
+        assert!(!slow.is_slow_and_blocking_others());
         let mut wait = pin!(waiter.reserve_replies(MIB));
         assert_eq!(wait.as_mut().now_or_never(), None);
-        assert_eq!([slow.is_stalling(), steady.is_stalling()], [true, false]);
+        assert_eq!([slow.is_slow_and_blocking_others(), steady.is_slow_and_blocking_others()], [true, false]);
         drop(slow);
         assert_eq!(wait.await, Ok(()));
     }

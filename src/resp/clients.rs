@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, subcommand_arity_error};
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -65,7 +65,7 @@ pub(super) enum ClientBlockState {
     #[default]
     NotBlocked,
     Blocked,
-    Unblocked(CallReply),
+    Unblocked(RedisReply),
 }
 
 impl Default for RedisClientRegistry {
@@ -100,7 +100,7 @@ impl RedisClientRegistry {
         self.lock_clients().len()
     }
 
-    pub(super) fn total_connections(&self) -> u64 {
+    pub(super) fn connections_ever_accepted(&self) -> u64 {
         self.last_id.load(Relaxed)
     }
 
@@ -112,11 +112,11 @@ impl RedisClientRegistry {
         }
     }
 
-    pub(super) fn record_request(&self, client: &RedisClientInfo) {
+    pub(super) fn touch_last_request_time(&self, client: &RedisClientInfo) {
         client.last_request_at.store(self.now_ms(), Relaxed);
     }
 
-    pub(super) fn client_list(&self, args: &[Bytes]) -> Result<CallReply, Failure> {
+    pub(super) fn client_list(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
         let wanted = match args {
             [] => None,
             [what, of] if what.eq_ignore_ascii_case(b"TYPE") => {
@@ -144,17 +144,17 @@ impl RedisClientRegistry {
                 client.write_info_line(now, &mut lines);
             }
         }
-        Ok(CallReply::Bytes(lines.into()))
+        Ok(RedisReply::Bytes(lines.into()))
     }
 
-    pub(super) fn client_info(&self, client: &RedisClientInfo) -> CallReply {
+    pub(super) fn client_info(&self, client: &RedisClientInfo) -> RedisReply {
         let mut line = String::new();
         client.write_info_line(self.now_ms(), &mut line);
-        CallReply::Bytes(line.into())
+        RedisReply::Bytes(line.into())
     }
 
     /// Handles `CLIENT KILL` sent by `me`.
-    pub(super) fn client_kill(&self, args: &[Bytes], me: &RedisClientInfo) -> Result<CallReply, Failure> {
+    pub(super) fn client_kill(&self, args: &[Bytes], me: &RedisClientInfo) -> Result<RedisReply, Failure> {
         if args.is_empty() {
             return Err(subcommand_arity_error("CLIENT", b"KILL"));
         }
@@ -162,7 +162,7 @@ impl RedisClientRegistry {
             let connected = self.lock_clients();
             let found = connected.values().find(|it| it.address.to_string().as_bytes() == address);
             found.ok_or("No such client")?.abort();
-            return Ok(CallReply::Done);
+            return Ok(RedisReply::Done);
         }
         let (filters, rest) = args.as_chunks();
         if !rest.is_empty() {
@@ -201,13 +201,13 @@ impl RedisClientRegistry {
             let is_spared = spares_me && client.id == me.id;
             !is_spared && is_meant.iter().all(|is_meant| is_meant(client))
         });
-        Ok(CallReply::Integer(meant.map(|client| client.abort()).count().try_into().unwrap_or(i64::MAX)))
+        Ok(RedisReply::Integer(meant.map(|client| client.abort()).count().try_into().unwrap_or(i64::MAX)))
     }
 
-    pub(super) fn client_unblock(&self, args: &[Bytes]) -> Result<CallReply, Failure> {
+    pub(super) fn client_unblock(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
         let (of, reply) = match args {
-            [of] => (of, CallReply::Nil),
-            [of, how] if how.eq_ignore_ascii_case(b"TIMEOUT") => (of, CallReply::Nil),
+            [of] => (of, RedisReply::Nil),
+            [of, how] if how.eq_ignore_ascii_case(b"TIMEOUT") => (of, RedisReply::Nil),
             [of, how] if how.eq_ignore_ascii_case(b"ERROR") => {
                 let why = Failure::custom("UNBLOCKED client unblocked via CLIENT UNBLOCK");
                 (of, why.into())
@@ -218,7 +218,7 @@ impl RedisClientRegistry {
         };
         let of = parse_integer(of).ok_or(NOT_AN_INTEGER)?;
         let of = u64::try_from(of).ok().and_then(|of| self.lock_clients().get(&of).cloned());
-        Ok(CallReply::Integer(of.is_some_and(|client| client.unblock(reply)).into()))
+        Ok(RedisReply::Integer(of.is_some_and(|client| client.unblock(reply)).into()))
     }
 
     fn now_ms(&self) -> u64 {
@@ -277,7 +277,7 @@ impl RedisClientInfo {
     }
 
     /// Marks it as no longer blocked. Returns the reply, if another client unblocked it.
-    pub(super) fn clear_blocked(&self) -> Option<CallReply> {
+    pub(super) fn clear_blocked(&self) -> Option<RedisReply> {
         match std::mem::replace(&mut self.lock_details().block_state, ClientBlockState::NotBlocked) {
             ClientBlockState::Unblocked(reply) => Some(reply),
             ClientBlockState::Blocked | ClientBlockState::NotBlocked => None,
@@ -297,7 +297,7 @@ impl RedisClientInfo {
         }
     }
 
-    fn unblock(&self, reply: CallReply) -> bool {
+    fn unblock(&self, reply: RedisReply) -> bool {
         let mut named = self.lock_details();
         let waits = named.block_state == ClientBlockState::Blocked;
         if waits {
@@ -372,20 +372,20 @@ mod tests {
         let clients = RedisClientRegistry::default();
         let [me, other, third] = [1, 2, 3].map(|port| register_client(&clients, port));
         let listed = |text| {
-            let CallReply::Bytes(lines) = clients.client_list(&split_args(text))? else { panic!("a text") };
+            let RedisReply::Bytes(lines) = clients.client_list(&split_args(text))? else { panic!("a text") };
             Ok::<_, Failure>(lines.iter().filter(|byte| **byte == b'\n').count())
         };
         assert_eq!((listed(""), listed("ID 1 3 7"), listed("TYPE replica")), (Ok(3), Ok(2), Ok(0)));
         assert!(listed("TYPE x").is_err() && listed("ID x").is_err() && listed("X").is_err());
         let kill = |text| clients.client_kill(&split_args(text), &me);
         assert_eq!(kill("127.0.0.1:9"), Err("No such client".into()));
-        assert_eq!(kill("ID 2 ADDR 127.0.0.1:3"), Ok(CallReply::Integer(0)));
-        assert_eq!(kill("ID 2"), Ok(CallReply::Integer(1)));
+        assert_eq!(kill("ID 2 ADDR 127.0.0.1:3"), Ok(RedisReply::Integer(0)));
+        assert_eq!(kill("ID 2"), Ok(RedisReply::Integer(1)));
         assert_eq!([me.is_aborted(), other.is_aborted(), third.is_aborted()], [false, true, false]);
-        assert_eq!(kill("TYPE normal"), Ok(CallReply::Integer(3 - 1)));
-        assert_eq!(kill("LADDR 127.0.0.1:7501 SKIPME no"), Ok(CallReply::Integer(3)));
+        assert_eq!(kill("TYPE normal"), Ok(RedisReply::Integer(3 - 1)));
+        assert_eq!(kill("LADDR 127.0.0.1:7501 SKIPME no"), Ok(RedisReply::Integer(3)));
         assert!(kill("ID 0").is_err() && kill("NAME x").is_err() && kill("").is_err());
         clients.unregister(&other);
-        assert_eq!((clients.connected_count(), clients.total_connections()), (2, 3));
+        assert_eq!((clients.connected_count(), clients.connections_ever_accepted()), (2, 3));
     }
 }

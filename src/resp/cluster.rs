@@ -4,18 +4,18 @@
 use std::fmt::Write;
 
 use steadfast_codec::types::{NodeId, Slot};
-use steadfast_raft::node::api::{RoutingInfo, ShardRoute};
-use steadfast_state::entry::call::CallReply;
+use steadfast_raft::node::api::{ClientRoutingTable, ShardRoute};
+use steadfast_state::entry::call::RedisReply;
 
 use super::reply::{map_reply, text_reply};
 
 /// The offset from a node's HTTP port to its port for cluster clients: the same on all nodes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClusterPortOffset {
+pub(crate) struct HttpToRedisClusterPortOffset {
     offset: i32,
 }
 
-impl ClusterPortOffset {
+impl HttpToRedisClusterPortOffset {
     pub(crate) fn new(http_port: u16, cluster_port: u16) -> Self {
         Self { offset: i32::from(cluster_port) - i32::from(http_port) }
     }
@@ -37,8 +37,8 @@ struct ClusterNodeEndpoint {
 
 /// The cluster in the forms of `CLUSTER`.
 pub(super) struct RedisClusterTopology<'a> {
-    pub(super) cluster: ClusterPortOffset,
-    pub(super) routing: &'a RoutingInfo,
+    pub(super) cluster: HttpToRedisClusterPortOffset,
+    pub(super) routing: &'a ClientRoutingTable,
 }
 
 impl RedisClusterTopology<'_> {
@@ -56,45 +56,45 @@ impl RedisClusterTopology<'_> {
 
     /// Returns the node that leads a shard, or should. Its replicas are not listed: each node leads some
     /// shards, and clients treat a node as either a leader or a replica, never both.
-    fn leader(&self, shard: &ShardRoute) -> Option<NodeId> {
+    fn leader_or_first_replica(&self, shard: &ShardRoute) -> Option<NodeId> {
         shard.leader.or_else(|| shard.replicas.first().copied())
     }
 
-    pub(super) fn slots_reply(&self) -> CallReply {
+    pub(super) fn slots_reply(&self) -> RedisReply {
         let mut ranges = Vec::new();
         for shard in &self.routing.shards {
-            let Some(place) = self.leader(shard).and_then(|node| self.node_endpoint(node)) else {
+            let Some(place) = self.leader_or_first_replica(shard).and_then(|node| self.node_endpoint(node)) else {
                 continue;
             };
             ranges.extend(shard.slots.iter().map(|range| {
-                let port = CallReply::Integer(place.port.into());
-                let node = vec![text_reply(&place.host), port, text_reply(&place.id), CallReply::List(Vec::new())];
+                let port = RedisReply::Integer(place.port.into());
+                let node = vec![text_reply(&place.host), port, text_reply(&place.id), RedisReply::List(Vec::new())];
                 let [start, end] = [range.start(), range.end()].map(|slot| slot.number().into());
-                CallReply::List(vec![CallReply::Integer(start), CallReply::Integer(end), CallReply::List(node)])
+                RedisReply::List(vec![RedisReply::Integer(start), RedisReply::Integer(end), RedisReply::List(node)])
             }));
         }
-        CallReply::List(ranges)
+        RedisReply::List(ranges)
     }
 
-    pub(super) fn shards_reply(&self) -> CallReply {
+    pub(super) fn shards_reply(&self) -> RedisReply {
         let shards = self.routing.shards.iter().map(|shard| {
             let ends = shard.slots.iter().flat_map(|range| [range.start(), range.end()]);
-            let ends = ends.map(|slot| CallReply::Integer(slot.number().into())).collect();
-            let place = self.leader(shard).and_then(|node| self.node_endpoint(node));
+            let ends = ends.map(|slot| RedisReply::Integer(slot.number().into())).collect();
+            let place = self.leader_or_first_replica(shard).and_then(|node| self.node_endpoint(node));
             let nodes = place.into_iter().map(|place| {
                 map_reply([
                     ("id", text_reply(&place.id)),
-                    ("port", CallReply::Integer(place.port.into())),
+                    ("port", RedisReply::Integer(place.port.into())),
                     ("ip", text_reply(&place.host)),
                     ("endpoint", text_reply(&place.host)),
                     ("role", text_reply("master")),
-                    ("replication-offset", CallReply::Integer(0)),
+                    ("replication-offset", RedisReply::Integer(0)),
                     ("health", text_reply("online")),
                 ])
             });
-            map_reply([("slots", CallReply::List(ends)), ("nodes", CallReply::List(nodes.collect()))])
+            map_reply([("slots", RedisReply::List(ends)), ("nodes", RedisReply::List(nodes.collect()))])
         });
-        CallReply::List(shards.collect())
+        RedisReply::List(shards.collect())
     }
 
     /// Returns a line for each node: id, address, flags, what it follows, times, epoch, link, slots.
@@ -105,7 +105,7 @@ impl RedisClusterTopology<'_> {
             let flags = if Some(*node) == me { "myself,master" } else { "master" };
             let epoch = self.routing.epoch.0;
             write!(lines, "{id} {host}:{port}@{port} {flags} - 0 0 {epoch} connected").expect("a text takes all");
-            let led = self.routing.shards.iter().filter(|it| self.leader(it) == Some(*node));
+            let led = self.routing.shards.iter().filter(|it| self.leader_or_first_replica(it) == Some(*node));
             for range in led.flat_map(|shard| &shard.slots) {
                 let (start, end) = (range.start().number(), range.end().number());
                 if start == end {
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn redis_cluster_port_is_the_http_port_plus_a_fixed_offset() {
-        let cluster = ClusterPortOffset::new(7301, 7601);
+        let cluster = HttpToRedisClusterPortOffset::new(7301, 7601);
         let address = |http: &str| cluster.redis_address(http);
         assert_eq!(address("http://db1.example:7302"), Some(("db1.example".to_owned(), 7602)));
         assert_eq!(address("http://[::1]:7301/"), Some(("::1".to_owned(), 7601)));

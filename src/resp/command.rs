@@ -14,7 +14,7 @@ use steadfast_state::commands::args::{
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::access::UserRights;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
@@ -35,29 +35,29 @@ pub(super) struct ConnectionCommandSpec {
     /// How many arguments its handler takes.
     pub(super) arity: RangeInclusive<usize>,
     pub(super) access: (AclCategory, RequiredAccess),
-    pub(super) flags: &'static [CommandFlag],
+    pub(super) flags: &'static [ConnectionCommandFlag],
     /// It runs unless the first argument is one of `subcommands`.
     pub(super) handler: ConnectionCommandHandler,
-    pub(super) subcommands: &'static [Subcommand],
+    pub(super) subcommands: &'static [RedisSubcommandSpec],
     /// The arguments that cluster clients route by: keys and shard channels.
     pub(super) keys: KeySpec,
     /// The memory to reserve for its reply; 0 if that is short.
-    pub(super) reply_bytes_max: fn(&RedisSession) -> usize,
+    pub(super) with_reply_size_bound: fn(&RedisSession) -> usize,
     /// What it answers instead in RESP2's subscriber mode.
-    pub(super) subscriber_reply: Option<fn(&[Bytes]) -> CallReply>,
+    pub(super) with_subscribed_mode_reply: Option<fn(&[Bytes]) -> RedisReply>,
 }
 
 /// Its name, how many arguments follow that, its flags and its handler.
 #[derive(Debug)]
-pub(super) struct Subcommand(
+pub(super) struct RedisSubcommandSpec(
     pub(super) &'static str,
     pub(super) RangeInclusive<usize>,
-    pub(super) &'static [CommandFlag],
+    pub(super) &'static [ConnectionCommandFlag],
     pub(super) ConnectionCommandHandler,
 );
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CommandFlag {
+pub(super) enum ConnectionCommandFlag {
     /// It runs in subscriber mode too.
     AllowedWhileSubscribed,
     /// It runs at once inside `MULTI`.
@@ -81,19 +81,19 @@ pub(super) enum CommandFlag {
     Audit(&'static str),
 }
 
-pub(super) type RespHandlerResult = Result<CallReply, Failure>;
+pub(super) type RespHandlerResult = Result<RedisReply, Failure>;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ConnectionCommandHandler {
-    Immediate(fn(CommandInvocation<'_>) -> RespHandlerResult),
-    Async(fn(CommandInvocation<'_>) -> BoxFuture<'_, RespHandlerResult>),
+    Immediate(fn(ConnectionCommandContext<'_>) -> RespHandlerResult),
+    Async(fn(ConnectionCommandContext<'_>) -> BoxFuture<'_, RespHandlerResult>),
     /// It replies once for each name, so it writes to the socket itself.
     Subscription(SubscriptionCommand),
 }
 
 /// What a handler is called with.
 #[derive(Debug)]
-pub(super) struct CommandInvocation<'a> {
+pub(super) struct ConnectionCommandContext<'a> {
     pub(super) session: &'a mut RedisSession,
     pub(super) table: ConnectionCommandTable,
     pub(super) command: &'static ConnectionCommandSpec,
@@ -116,7 +116,7 @@ pub(super) const fn declare_command(
     name: &'static str,
     arity: RangeInclusive<usize>,
     access: (AclCategory, RequiredAccess),
-    flags: &'static [CommandFlag],
+    flags: &'static [ConnectionCommandFlag],
     handler: ConnectionCommandHandler,
 ) -> ConnectionCommandSpec {
     ConnectionCommandSpec {
@@ -129,8 +129,8 @@ pub(super) const fn declare_command(
         handler,
         subcommands: &[],
         keys: KeySpec::NONE,
-        reply_bytes_max: |_| 0,
-        subscriber_reply: None,
+        with_reply_size_bound: |_| 0,
+        with_subscribed_mode_reply: None,
     }
 }
 
@@ -139,7 +139,7 @@ impl ConnectionCommandSpec {
         Self { synopsis, summary, ..self }
     }
 
-    pub(super) const fn subcommands(self, subcommands: &'static [Subcommand]) -> Self {
+    pub(super) const fn subcommands(self, subcommands: &'static [RedisSubcommandSpec]) -> Self {
         Self { subcommands, ..self }
     }
 
@@ -147,15 +147,15 @@ impl ConnectionCommandSpec {
         Self { keys, ..self }
     }
 
-    pub(super) const fn reply_bytes_max(self, reply_bytes_max: fn(&RedisSession) -> usize) -> Self {
-        Self { reply_bytes_max, ..self }
+    pub(super) const fn with_reply_size_bound(self, with_reply_size_bound: fn(&RedisSession) -> usize) -> Self {
+        Self { with_reply_size_bound, ..self }
     }
 
-    pub(super) const fn subscriber_reply(self, reply: fn(&[Bytes]) -> CallReply) -> Self {
-        Self { subscriber_reply: Some(reply), ..self }
+    pub(super) const fn with_subscribed_mode_reply(self, reply: fn(&[Bytes]) -> RedisReply) -> Self {
+        Self { with_subscribed_mode_reply: Some(reply), ..self }
     }
 
-    pub(super) fn has_flag(&self, flag: CommandFlag) -> bool {
+    pub(super) fn has_flag(&self, flag: ConnectionCommandFlag) -> bool {
         self.flags.contains(&flag)
     }
 
@@ -169,19 +169,19 @@ impl ConnectionCommandSpec {
         self.synopsis.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
     }
 
-    fn subcommand(&self, name: &[u8]) -> Option<&'static Subcommand> {
+    fn subcommand(&self, name: &[u8]) -> Option<&'static RedisSubcommandSpec> {
         self.subcommands.iter().find(|it| is_keyword(name, it.0))
     }
 
     /// Whether its permission differs by subcommand, and it has none of this name.
-    pub(super) fn lacks_subcommand(&self, name: &[u8]) -> bool {
-        self.subcommands.iter().any(Subcommand::is_for_admins) && self.subcommand(name).is_none()
+    pub(super) fn is_unknown_admin_subcommand(&self, name: &[u8]) -> bool {
+        self.subcommands.iter().any(RedisSubcommandSpec::is_for_admins) && self.subcommand(name).is_none()
     }
 
     /// Returns the permission needed with this first argument; if that is empty, the minimum one.
     pub(super) fn permission(&self, first: &[u8]) -> CommandPermission {
-        let is_for_admins = !first.is_empty() && self.lacks_subcommand(first)
-            || self.subcommand(first).is_some_and(Subcommand::is_for_admins);
+        let is_for_admins = !first.is_empty() && self.is_unknown_admin_subcommand(first)
+            || self.subcommand(first).is_some_and(RedisSubcommandSpec::is_for_admins);
         let (category, need) = if is_for_admins { (AclCategory::Admin, RequiredAccess::Admin) } else { self.access };
         CommandPermission::new(self.name, category, need)
     }
@@ -198,9 +198,9 @@ impl ConnectionCommandSpec {
                     }
                 }
             }
-            _ if self.has_flag(CommandFlag::Publishes) => rights.check_access(&permission, args.take(1)),
-            _ if self.has_flag(CommandFlag::FiltersByRights) => rights.check_access(&permission, []),
-            _ if self.has_flag(CommandFlag::Watches)
+            _ if self.has_flag(ConnectionCommandFlag::Publishes) => rights.check_access(&permission, args.take(1)),
+            _ if self.has_flag(ConnectionCommandFlag::FiltersByRights) => rights.check_access(&permission, []),
+            _ if self.has_flag(ConnectionCommandFlag::Watches)
                 && !args.all(|key| rights.has_prefix_for(RequiredAccess::Read, key)) =>
             {
                 Err(AccessDenied::Key(self.name))
@@ -216,7 +216,7 @@ impl ConnectionCommandSpec {
     pub(super) fn audit_action(&self, args: &[Bytes]) -> Option<&'static str> {
         let subcommand = args.get(1).and_then(|name| self.subcommand(name));
         subcommand.map_or(self.flags, |it| it.2).iter().find_map(|flag| {
-            let CommandFlag::Audit(action) = *flag else { return None };
+            let ConnectionCommandFlag::Audit(action) = *flag else { return None };
             let mut args = args.iter();
             let mut names = action.split(' ');
             names.all(|name| args.next().is_some_and(|arg| is_keyword(arg, name))).then_some(action)
@@ -224,9 +224,9 @@ impl ConnectionCommandSpec {
     }
 }
 
-impl Subcommand {
+impl RedisSubcommandSpec {
     fn is_for_admins(&self) -> bool {
-        self.2.contains(&CommandFlag::Admin)
+        self.2.contains(&ConnectionCommandFlag::Admin)
     }
 }
 
@@ -253,14 +253,14 @@ impl ConnectionCommandTable {
     }
 
     /// Checks it against the rights that the client has now.
-    pub(super) fn authorize_session(self, session: &RedisSession, args: &[Bytes]) -> Result<(), Failure> {
+    pub(super) fn check_acl_for_command(self, session: &RedisSession, args: &[Bytes]) -> Result<(), Failure> {
         if session.needs_login() {
             return Ok(());
         }
         let is_known = session.login.node.authorize(|rights| {
             match (self.find_by_name(&args[0]), args.get(1)) {
                 // Client libraries probe for newer features; that does not belong in the audit log.
-                (Some(command), Some(arg)) if command.lacks_subcommand(arg) => Ok(false),
+                (Some(command), Some(arg)) if command.is_unknown_admin_subcommand(arg) => Ok(false),
                 _ => self.check_rights(rights, args).map(|()| true),
             }
         })?;
@@ -268,22 +268,22 @@ impl ConnectionCommandTable {
     }
 
     /// Runs a permitted command, and writes it to the audit log if required.
-    pub(super) async fn run(self, session: &mut RedisSession, args: &[Bytes]) -> CallReply {
+    pub(super) async fn run(self, session: &mut RedisSession, args: &[Bytes]) -> RedisReply {
         let Some(command) = self.find_by_name(&args[0]).filter(|it| it.accepts_arg_count(args)) else {
             return self.unhandled_command_error(&session.port, args).into();
         };
         let Some(action) = command.audit_action(args) else {
-            return self.invoke(session, command, args).await.unwrap_or_else(CallReply::from);
+            return self.invoke(session, command, args).await.unwrap_or_else(RedisReply::from);
         };
         let (audit, actor) = (Arc::clone(&session.port.authenticator.audit), session.login.actor.clone());
         let mut change = audit.begin_change(&actor, action.to_owned());
-        let reply = self.invoke(session, command, args).await.unwrap_or_else(CallReply::from);
+        let reply = self.invoke(session, command, args).await.unwrap_or_else(RedisReply::from);
         if is_definitely_not_applied(&reply) {
             // Omit the arguments: an unrecognised one may be a password.
             change.outcome = "not_applied";
         } else {
             change.outcome = if reply.failure().is_some() { "unknown" } else { "applied" };
-            change.detail = Some(audit_detail(args));
+            change.detail = Some(args_with_passwords_redacted(args));
         }
         reply
     }
@@ -296,14 +296,16 @@ impl ConnectionCommandTable {
     ) -> RespHandlerResult {
         let (handler, args) = match argv.get(1).and_then(|name| command.subcommand(name)) {
             None => (command.handler, &argv[1..]),
-            Some(Subcommand(_, arity, _, handler)) if arity.contains(&(argv.len() - 2)) => (*handler, &argv[2..]),
+            Some(RedisSubcommandSpec(_, arity, _, handler)) if arity.contains(&(argv.len() - 2)) => {
+                (*handler, &argv[2..])
+            }
             // Redis words it differently if all arguments are optional.
-            Some(Subcommand(_, arity, ..)) if *arity == (0..=1) => {
+            Some(RedisSubcommandSpec(_, arity, ..)) if *arity == (0..=1) => {
                 return Err(too_many_args_error(command.name, &argv[1]));
             }
             Some(_) => return Err(subcommand_arity_error(command.name, &argv[1])),
         };
-        let invocation = CommandInvocation { session, table: self, command, argv, args };
+        let invocation = ConnectionCommandContext { session, table: self, command, argv, args };
         match handler {
             ConnectionCommandHandler::Immediate(handler) => handler(invocation),
             ConnectionCommandHandler::Async(handler) => handler(invocation).await,
@@ -314,7 +316,7 @@ impl ConnectionCommandTable {
     /// Returns the error for words that no handler takes.
     pub(super) fn unhandled_command_error(self, port: &RedisPortState, words: &[Bytes]) -> Failure {
         if let Some(command) = self.find_by_name(&words[0]) {
-            let is_syntax = command.has_flag(CommandFlag::ExtraIsSyntaxError) && 1 < words.len();
+            let is_syntax = command.has_flag(ConnectionCommandFlag::ExtraIsSyntaxError) && 1 < words.len();
             return if is_syntax { SYNTAX_ERROR } else { wrong_arity_error(command.name) };
         }
         if CommandSpec::by_name(&words[0]).is_some() {
@@ -333,7 +335,7 @@ impl ConnectionCommandTable {
 }
 
 /// Returns a command's arguments for the audit log, without passwords.
-fn audit_detail(args: &[Bytes]) -> String {
+fn args_with_passwords_redacted(args: &[Bytes]) -> String {
     let shown = args.iter().skip(2).map(|arg| match arg.first() {
         Some(b'>') => ">(password)".into(),
         Some(b'<') => "<(password)".into(),

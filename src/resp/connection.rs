@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
@@ -17,14 +17,14 @@ use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::parser::RespParser;
 use super::port::RedisPortState;
 use super::session::RedisSession;
-use super::wire::{ParsedPipeline, RedisSocket};
+use super::wire::{BufferedRedisConnection, ParsedPipeline};
 
 pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, client: Arc<RedisClientInfo>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let held = ConnectionMemory::new(&port.capacity, &port.clients, &client);
-    let mut wire = RedisSocket::new(stream, Arc::clone(&client), held);
+    let mut wire = BufferedRedisConnection::new(stream, Arc::clone(&client), held);
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
@@ -32,7 +32,7 @@ where
 }
 
 async fn serve_commands<S>(
-    wire: &mut RedisSocket<S>,
+    wire: &mut BufferedRedisConnection<S>,
     session: &mut RedisSession,
     port: &RedisPortState,
 ) -> Result<(), RedisClientDisconnected>
@@ -44,14 +44,14 @@ where
         let ParsedPipeline { requests, error: broken } = wire.parse_buffered(&mut parser, session.needs_login());
         let was_silent = requests.is_empty();
         if !was_silent {
-            port.clients.record_request(&wire.client);
+            port.clients.touch_last_request_time(&wire.client);
             session.execute_pipeline(requests, wire).await?;
-            wire.memory.release_commands(parser.held_bytes(), session.transaction.park_memory());
+            wire.memory.release_commands(parser.held_bytes(), session.transaction.reserve_and_return_shortfall());
         }
         if let Some(error) = broken {
-            wire.replies.put(&CallReply::Failed(error.to_string().into()), session.protocol);
+            wire.replies.put(&RedisReply::Failed(error.to_string().into()), session.protocol);
             wire.send_replies(0).await?;
-            wire.drain_input().await;
+            wire.shutdown_and_discard_input().await;
             return Ok(());
         }
         if session.has_quit {
@@ -60,7 +60,7 @@ where
         }
         let deadline = session.login_deadline;
         if !wire.replies.is_empty() {
-            wire.detect_end_of_pipeline(&parser).await;
+            wire.unmask_errors_if_pipeline_ends(&parser).await;
             with_login_deadline(deadline, wire.send_replies(0)).await?;
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
@@ -71,31 +71,31 @@ where
 
 /// Waits for what the parser lacks, memory or input, or for a message to push.
 async fn wait_for_input<S: AsyncRead + Unpin>(
-    wire: &mut RedisSocket<S>,
+    wire: &mut BufferedRedisConnection<S>,
     session: &mut RedisSession,
     parser: &RespParser,
 ) -> Result<(), RedisClientDisconnected> {
-    if !wire.memory.covers_commands_plus(parser.needed_bytes()) {
-        return wire.memory.reserve_input(parser.needed_bytes()).await;
+    if !wire.memory.input_reservation_has_room_for(parser.command_memory_needed()) {
+        return wire.memory.reserve_input(parser.command_memory_needed()).await;
     }
-    let has_messages = session.write_messages(&mut wire.replies);
+    let has_messages = session.buffer_pubsub_messages(&mut wire.replies);
     let is_between_commands = parser.is_idle() && wire.is_input_consumed();
     let started = Instant::now();
-    let bytes = wire.read_input(parser.missing_bytes(), session.messages_ready(has_messages)).await?;
+    let bytes = wire.read_input(parser.missing_bytes(), session.wait_for_pubsub_messages(has_messages)).await?;
     let now = Instant::now();
     if 0 < bytes {
         wire.read_at = now;
     }
     if 0 < bytes || !is_between_commands {
-        wire.memory.record_transfer(bytes, now - started);
+        wire.memory.update_slow_client_allowance(bytes, now - started);
     }
     if is_between_commands {
         // Only an open transaction can hold memory then, and the connection can do without that.
-        if bytes == 0 && wire.memory.has_waiters() || wire.memory.is_stalling() {
-            session.transaction.park_or_abort();
-            wire.memory.release_commands(0, session.transaction.park_memory());
+        if bytes == 0 && wire.memory.holds_memory_others_wait_for() || wire.memory.is_slow_and_blocking_others() {
+            session.transaction.reserve_memory_or_fail_multi();
+            wire.memory.release_commands(0, session.transaction.reserve_and_return_shortfall());
         }
-    } else if wire.memory.is_stalling() {
+    } else if wire.memory.is_slow_and_blocking_others() {
         tracing::debug!(address = %wire.client.address(), "sends too slowly while others wait");
         return Err(RedisClientDisconnected);
     }

@@ -6,14 +6,14 @@ use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::commands::{CommandSpec, KeySpec};
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
-use super::command::{CommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
+use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
 use super::commands::COMMANDS;
 use super::parser::RespRequest;
 use super::pipeline::{CommandPipeline, ReplyBudgetExhausted};
@@ -22,13 +22,13 @@ use super::reply::is_definitely_not_applied;
 use super::session::RedisSession;
 use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::transaction::{deep_copy_args, is_fcall};
-use super::wire::RedisSocket;
+use super::wire::BufferedRedisConnection;
 use crate::access::audit::AuditActor;
 
-enum CommandDispatchKind {
-    Batched(RedisCall),
+enum ClassifiedRedisCommand {
+    Batched(RedisOpcodeAndArgs),
     /// Alone, blocking if necessary.
-    Blocking(RedisCall, BlockingSpec),
+    Blocking(RedisOpcodeAndArgs, BlockingSpec),
     /// In parts.
     Split(CrossSlotSplitCommand),
     /// Not at all.
@@ -42,7 +42,7 @@ impl RedisSession {
     pub(super) async fn execute_pipeline(
         &mut self,
         requests: Vec<RespRequest>,
-        wire: &mut RedisSocket<impl AsyncRead + AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         self.log_out_if_revoked();
         let mut pipeline = CommandPipeline::default();
@@ -55,39 +55,39 @@ impl RedisSession {
                         libraries_synced = Some(Box::pin(self.port.sync_libraries()).await);
                     }
                     if let Some(Err(failed)) = &libraries_synced {
-                        self.transaction.abort();
+                        self.transaction.mark_failed_if_open();
                         pipeline.push_reply(failed.clone().into());
                         continue;
                     }
-                    self.classify(args)
+                    self.authorize_and_classify(args)
                 }
-                RespRequest::Command(args) => self.classify(args),
+                RespRequest::Command(args) => self.authorize_and_classify(args),
                 RespRequest::TooLarge { name } => self.reject_too_large(&name),
             };
             match dispatch {
-                CommandDispatchKind::Batched(call) => {
+                ClassifiedRedisCommand::Batched(call) => {
                     // The name of a script or function has become its source, which was not counted.
                     let source_bytes = call.as_script().map_or(0, |script| script.text.len());
                     pipeline.push_call(call);
                     if source_bytes == 0 || wire.memory.try_reserve_input(source_bytes) {
-                        wire.memory.count_command(source_bytes);
+                        wire.memory.add_command_bytes(source_bytes);
                     } else {
-                        self.flush_pipeline(&mut pipeline, wire).await?;
+                        self.execute_queued_calls(&mut pipeline, wire).await?;
                     }
                 }
-                CommandDispatchKind::Split(split) => pipeline.push_split(split),
-                CommandDispatchKind::Refused(why) => pipeline.push_reply(why.into()),
-                CommandDispatchKind::Blocking(call, wait) => {
+                ClassifiedRedisCommand::Split(split) => pipeline.push_split(split),
+                ClassifiedRedisCommand::Refused(why) => pipeline.push_reply(why.into()),
+                ClassifiedRedisCommand::Blocking(call, wait) => {
                     // Later commands wait too.
-                    self.flush_pipeline(&mut pipeline, wire).await?;
+                    self.execute_queued_calls(&mut pipeline, wire).await?;
                     wire.send_if_large(0).await?;
                     let reply = Box::pin(pop::execute_blocking(&call, wait, self, wire)).await?;
                     wire.has_written |= call.is_write() && may_be_applied(&reply);
                     self.write_reply(&reply, true, wire);
                 }
-                CommandDispatchKind::Connection(args) => {
+                ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
-                    self.flush_pipeline(&mut pipeline, wire).await?;
+                    self.execute_queued_calls(&mut pipeline, wire).await?;
                     Box::pin(self.execute_connection_command(&args, wire)).await?;
                     if self.has_quit {
                         return Ok(());
@@ -95,23 +95,24 @@ impl RedisSession {
                 }
             }
         }
-        self.flush_pipeline(&mut pipeline, wire).await
+        self.execute_queued_calls(&mut pipeline, wire).await
     }
 
     /// Executes the pending commands, and appends their replies.
-    async fn flush_pipeline(
+    async fn execute_queued_calls(
         &self,
         pipeline: &mut CommandPipeline,
-        wire: &mut RedisSocket<impl AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         while !pipeline.is_executed() {
-            wire.send_if_large(pipeline.bytes()).await?;
-            let mut in_flight = wire.memory.acquire_write_permit(|| pipeline.logged_reply_bytes_max()).await;
-            if wire.memory.is_overdrawn()
-                && let Some(bytes) = pipeline.throttle_for_overdraft()
+            wire.send_if_large(pipeline.buffered_reply_bytes()).await?;
+            let mut in_flight =
+                wire.memory.reserve_in_flight_reply_bytes(|| pipeline.reply_bound_from_first_write()).await;
+            if wire.memory.is_shared_reply_pool_overdrawn()
+                && let Some(bytes) = pipeline.cap_round_at_large_reply()
             {
                 in_flight = None;
-                wire.memory.reserve_replies(pipeline.bytes() + bytes).await?;
+                wire.memory.reserve_replies(pipeline.buffered_reply_bytes() + bytes).await?;
             }
             // A stale read could miss a write of its own pipeline, or a change that `WATCH` has already seen.
             let must_be_fresh = wire.has_written || self.transaction.is_watching();
@@ -122,8 +123,8 @@ impl RedisSession {
             wire.has_written |= pipeline.has_written();
             pipeline.write_replies(&mut wire.replies, self.protocol);
             if let Err(ReplyBudgetExhausted(bytes)) = round {
-                wire.send_replies(pipeline.bytes()).await?;
-                wire.memory.reserve_replies(pipeline.bytes() + bytes).await?;
+                wire.send_replies(pipeline.buffered_reply_bytes()).await?;
+                wire.memory.reserve_replies(pipeline.buffered_reply_bytes() + bytes).await?;
             }
         }
         pipeline.write_replies(&mut wire.replies, self.protocol);
@@ -134,30 +135,31 @@ impl RedisSession {
     async fn execute_connection_command(
         &mut self,
         args: &[Bytes],
-        wire: &mut RedisSocket<impl AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         let command = COMMANDS.find_by_name(&args[0]);
         wire.send_if_large(0).await?;
-        let reply_bytes_max = command.map_or(0, |command| (command.reply_bytes_max)(self));
-        let mut in_flight = wire.memory.acquire_write_permit(|| reply_bytes_max).await;
-        if 0 < reply_bytes_max && wire.memory.is_overdrawn() {
+        let reply_bytes_max = command.map_or(0, |command| (command.with_reply_size_bound)(self));
+        let mut in_flight = wire.memory.reserve_in_flight_reply_bytes(|| reply_bytes_max).await;
+        if 0 < reply_bytes_max && wire.memory.is_shared_reply_pool_overdrawn() {
             in_flight = None;
             wire.memory.reserve_replies(reply_bytes_max).await?;
         }
         // Check again: the client controls how long it has taken to get here.
-        if let Err(why) = COMMANDS.authorize_session(self, args) {
+        if let Err(why) = COMMANDS.check_acl_for_command(self, args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
             self.write_reply(&why.into(), false, wire);
             return Ok(());
         }
-        let runs_now = command.filter(|command| self.executes_immediately() && command.accepts_arg_count(args));
+        let runs_now =
+            command.filter(|command| self.is_logged_in_and_not_in_multi() && command.accepts_arg_count(args));
         if let Some(ConnectionCommandHandler::Subscription(change)) = runs_now.map(|it| it.handler) {
             self.subscriptions.apply_command(change, &args[1..], self.protocol, wire).await?;
         } else {
-            let executes = command.is_some_and(|it| it.has_flag(CommandFlag::RunsTransaction));
-            let changes =
-                runs_now.is_some_and(|it| it.has_flag(CommandFlag::Publishes) || it.audit_action(args).is_some());
-            let reply = self.respond(command, args).await;
+            let executes = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
+            let changes = runs_now
+                .is_some_and(|it| it.has_flag(ConnectionCommandFlag::Publishes) || it.audit_action(args).is_some());
+            let reply = self.run_or_queue_in_multi(command, args).await;
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             self.write_reply(&reply, executes, wire);
         }
@@ -167,65 +169,67 @@ impl RedisSession {
     }
 
     /// Appends a reply. If the command `returns_array`, nil is a missing array.
-    fn write_reply<S>(&self, reply: &CallReply, returns_array: bool, wire: &mut RedisSocket<S>) {
-        wire.memory.try_reserve_replies(reply.approx_bytes());
-        if returns_array && *reply == CallReply::Nil {
+    fn write_reply<S>(&self, reply: &RedisReply, returns_array: bool, wire: &mut BufferedRedisConnection<S>) {
+        wire.memory.reserve_replies_or_overdraw(reply.approx_bytes());
+        if returns_array && *reply == RedisReply::Nil {
             wire.replies.put_null_array(self.protocol);
         } else {
             wire.replies.put(reply, self.protocol);
         }
     }
 
-    fn reject_too_large(&mut self, name: &[u8]) -> CommandDispatchKind {
+    fn reject_too_large(&mut self, name: &[u8]) -> ClassifiedRedisCommand {
         self.mark_transaction_failed(name, &[]);
         let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
         let why = format!("the command is too long: a word has at most {bytes} bytes, and all have {in_all}");
-        CommandDispatchKind::Refused(Failure::from(why))
+        ClassifiedRedisCommand::Refused(Failure::from(why))
     }
 
-    fn classify(&mut self, mut args: Vec<Bytes>) -> CommandDispatchKind {
-        if let Err(why) = COMMANDS.authorize_session(self, &args) {
+    fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
+        if let Err(why) = COMMANDS.check_acl_for_command(self, &args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
-            return CommandDispatchKind::Refused(why);
+            return ClassifiedRedisCommand::Refused(why);
         }
-        if !self.executes_immediately() || self.is_subscribe_only() {
-            return CommandDispatchKind::Connection(args);
+        if !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
+            return ClassifiedRedisCommand::Connection(args);
         }
         let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
-            return CommandDispatchKind::Connection(args);
+            return ClassifiedRedisCommand::Connection(args);
         };
         if operation.keys == KeySpec::NONE {
-            return CommandDispatchKind::Connection(args);
+            return ClassifiedRedisCommand::Connection(args);
         }
         args.remove(0);
         if operation.keys.last < 0
             && let Some(split) = split_by_slot(&self.port, (number, operation), &args).transpose()
         {
-            return split.map_or_else(CommandDispatchKind::Refused, CommandDispatchKind::Split);
+            return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
         match self.port.node.validate_call(number, args) {
             Ok(call) => match call.blocking_spec() {
-                Some(wait) => CommandDispatchKind::Blocking(call, wait),
-                None => CommandDispatchKind::Batched(call),
+                Some(wait) => ClassifiedRedisCommand::Blocking(call, wait),
+                None => ClassifiedRedisCommand::Batched(call),
             },
-            Err(why) => CommandDispatchKind::Refused(why),
+            Err(why) => ClassifiedRedisCommand::Refused(why),
         }
     }
 
     /// Dooms the open transaction, or the next one, after a command was refused before it could run or be queued.
     fn mark_transaction_failed(&mut self, name: &[u8], args: &[Bytes]) {
-        self.transaction.abort();
-        if COMMANDS.find_by_name(name).is_some_and(|it| it.has_flag(CommandFlag::Watches)) {
+        self.transaction.mark_failed_if_open();
+        if COMMANDS.find_by_name(name).is_some_and(|it| it.has_flag(ConnectionCommandFlag::Watches)) {
             self.transaction.record_failed_watch(args);
         }
     }
 
     /// Runs, queues or refuses a command, as the connection's state requires.
-    async fn respond(&mut self, command: Option<&ConnectionCommandSpec>, args: &[Bytes]) -> CallReply {
+    async fn run_or_queue_in_multi(&mut self, command: Option<&ConnectionCommandSpec>, args: &[Bytes]) -> RedisReply {
         self.client.lock_details().command = command.map_or("", |it| it.name);
         let runnable = command.filter(|it| it.accepts_arg_count(args));
-        if self.is_subscribe_only() && !command.is_some_and(|it| it.has_flag(CommandFlag::AllowedWhileSubscribed)) {
-            return match runnable.and_then(|it| it.subscriber_reply) {
+        if self.is_subscribe_only()
+            && !command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::AllowedWhileSubscribed))
+        {
+            return match runnable.and_then(|it| it.with_subscribed_mode_reply) {
                 Some(reply) => reply(&args[1..]),
                 None => self.subscriber_mode_error(args).into(),
             };
@@ -233,7 +237,7 @@ impl RedisSession {
         // A page in a browser may send requests here, with commands in them.
         if is_keyword(&args[0], "POST") || is_keyword(&args[0], "HOST:") {
             self.has_quit = true;
-            return CallReply::Failed("this is no HTTP port".into());
+            return RedisReply::Failed("this is no HTTP port".into());
         }
         if self.needs_login() && runnable.is_none_or(|it| it.access.1 != RequiredAccess::Nothing) {
             let name = command.map(|it| it.name).or_else(|| Some(CommandSpec::by_name(&args[0])?.1.name));
@@ -241,11 +245,13 @@ impl RedisSession {
             self.port.authenticator.audit.record_denial(&stranger, "auth", name.unwrap_or("none"));
             return Failure::custom("NOAUTH Authentication required.").into();
         }
-        if self.transaction.is_open() && !runnable.is_some_and(|it| it.has_flag(CommandFlag::ImmediateInMulti)) {
+        if self.transaction.is_open()
+            && !runnable.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ImmediateInMulti))
+        {
             let call = self.parse_for_transaction(command, args);
             let queued = call.and_then(|call| self.transaction.enqueue(call, args));
-            let queued = queued.inspect_err(|_| self.transaction.abort());
-            return queued.map_or_else(CallReply::from, |()| CallReply::Status("QUEUED".into()));
+            let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
+            return queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()));
         }
         COMMANDS.run(self, args).await
     }
@@ -269,14 +275,14 @@ impl RedisSession {
         &self,
         command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
-    ) -> Result<Option<RedisCall>, Failure> {
+    ) -> Result<Option<RedisOpcodeAndArgs>, Failure> {
         if let Some(command) = command {
             let is_long = args.get(1).is_some_and(|it| limits::CHANNEL_BYTES_MAX < it.len());
-            if is_long && command.has_flag(CommandFlag::Publishes) {
+            if is_long && command.has_flag(ConnectionCommandFlag::Publishes) {
                 // It would fail only after the other commands have run.
                 return Err("the channel's name is too long".into());
             }
-            if command.has_flag(CommandFlag::DeferredInMulti) && command.accepts_arg_count(args) {
+            if command.has_flag(ConnectionCommandFlag::DeferredInMulti) && command.accepts_arg_count(args) {
                 return Ok(None);
             }
             if CommandArity::from_synopsis(command.synopsis).accepts(args.len() - 1) {
@@ -289,7 +295,7 @@ impl RedisSession {
             return Err(COMMANDS.unhandled_command_error(&self.port, args));
         };
         match self.port.node.validate_call(number, deep_copy_args(&args[1..])) {
-            Err(why) if fails_at_exec(operation, args.len() - 1, &why) => Ok(None),
+            Err(why) if is_error_deferred_to_exec(operation, args.len() - 1, &why) => Ok(None),
             parsed => parsed.map(Some),
         }
     }
@@ -297,13 +303,13 @@ impl RedisSession {
 
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is
 /// refused here, as for a limit, must abort the transaction instead: its client counts on all of it.
-fn fails_at_exec(operation: &CommandSpec, args: usize, why: &Failure) -> bool {
+fn is_error_deferred_to_exec(operation: &CommandSpec, args: usize, why: &Failure) -> bool {
     matches!(why.kind(), FailureKind::InvalidArgument | FailureKind::WrongArity)
         && operation.keys != KeySpec::NONE
         && CommandArity::from_synopsis(operation.synopsis).accepts(args)
 }
 
 /// Whether a write with this reply was or may have been applied.
-fn may_be_applied(reply: &CallReply) -> bool {
-    *reply != CallReply::Nil && !is_definitely_not_applied(reply)
+fn may_be_applied(reply: &RedisReply) -> bool {
+    *reply != RedisReply::Nil && !is_definitely_not_applied(reply)
 }

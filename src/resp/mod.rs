@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use tokio::io::AsyncWriteExt;
 
-pub(crate) use self::cluster::ClusterPortOffset;
+pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
 pub(crate) use self::commands::normalize_acl_command_rule;
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};
 use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, read_via_shared_buffer};

@@ -67,7 +67,7 @@ pub(super) struct RespParser {
     /// The name of the command, if it is being discarded.
     too_large: Option<Bytes>,
     /// The memory that the command takes with its next argument, if that is known.
-    needed_bytes: usize,
+    command_memory_needed: usize,
     /// Bytes missing from the current argument, if its length is known.
     missing_bytes: usize,
     /// Bytes of the current line already searched for its end.
@@ -76,14 +76,14 @@ pub(super) struct RespParser {
 
 impl RespParser {
     /// Parses the next command from the front of `input`. `None`: more input is needed, or more than `room_bytes` of
-    /// memory: see [`RespParser::needed_bytes`].
+    /// memory: see [`RespParser::command_memory_needed`].
     pub(super) fn parse_next(
         &mut self,
         input: &mut BytesMut,
         needs_login: bool,
         room_bytes: usize,
     ) -> Result<Option<RespRequest>, RespProtocolError> {
-        (self.missing_bytes, self.needed_bytes) = (0, 0);
+        (self.missing_bytes, self.command_memory_needed) = (0, 0);
         loop {
             if 0 < self.skip {
                 let skipped = self.skip.min(input.len());
@@ -120,8 +120,8 @@ impl RespParser {
     }
 
     /// Returns the memory that it needs to go on.
-    pub(super) fn needed_bytes(&self) -> usize {
-        self.needed_bytes.max(self.held_bytes())
+    pub(super) fn command_memory_needed(&self) -> usize {
+        self.command_memory_needed.max(self.held_bytes())
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -182,10 +182,10 @@ impl RespParser {
             let args = std::mem::take(&mut self.args);
             let name = args.first().map_or(&[][..], |name| &name[..name.len().min(NAME_BYTES_MAX)]);
             self.too_large.get_or_insert_with(|| Bytes::copy_from_slice(name));
-            (self.skip, self.needed_bytes) = (len + 2, 0);
+            (self.skip, self.command_memory_needed) = (len + 2, 0);
         } else {
-            self.needed_bytes = command_memory_bytes(args, bytes);
-            if room_bytes < self.needed_bytes {
+            self.command_memory_needed = command_memory_bytes(args, bytes);
+            if room_bytes < self.command_memory_needed {
                 return Ok(false);
             }
             if input.len() < line + len + 2 {
@@ -227,8 +227,8 @@ impl RespParser {
             return Ok(None);
         };
         let words_max = input[..end].split(u8::is_ascii_whitespace).count();
-        self.needed_bytes = command_memory_bytes(words_max, end);
-        if room_bytes < self.needed_bytes {
+        self.command_memory_needed = command_memory_bytes(words_max, end);
+        if room_bytes < self.command_memory_needed {
             return Ok(None);
         }
         self.searched = 0;
@@ -435,7 +435,7 @@ mod tests {
         for stream in [format!("*10000\r\n{}", "$0\r\n\r\n".repeat(10_000)), inline] {
             let (mut parser, mut input) = (RespParser::default(), BytesMut::from(&stream[..]));
             assert_eq!(parser.parse_next(&mut input, false, 5_000), Ok(None));
-            assert!(parser.held_bytes() <= 5_000 && 5_000 < parser.needed_bytes());
+            assert!(parser.held_bytes() <= 5_000 && 5_000 < parser.command_memory_needed());
             let request = parser.parse_next(&mut input, false, 1 << 20);
             assert!(matches!(request, Ok(Some(RespRequest::Command(args))) if args.len() == 10_000));
         }

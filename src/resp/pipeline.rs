@@ -16,10 +16,10 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 
 use super::batch::{
-    PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_caused_by_commands,
+    PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_acl_or_space_refusal,
 };
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
 use super::port::RedisPortState;
@@ -33,10 +33,10 @@ pub(super) struct CommandPipeline {
     /// Commands not yet executed, ordered by position.
     waiting: Vec<PipelinedCall>,
     /// Results by position, until they are sent.
-    results: Vec<Option<CallReply>>,
+    results: Vec<Option<RedisReply>>,
     replies: VecDeque<PipelinedReplyShape>,
     /// The bytes of `results`.
-    bytes: usize,
+    buffered_reply_bytes: usize,
     /// Most commands per round: few when reply memory is short.
     round_commands_max: usize,
     /// Most commands per batch of writes: few after one exceeded a limit.
@@ -65,7 +65,7 @@ impl Default for CommandPipeline {
             waiting: Vec::new(),
             results: Vec::new(),
             replies: VecDeque::new(),
-            bytes: 0,
+            buffered_reply_bytes: 0,
             round_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
             has_written: false,
@@ -75,13 +75,14 @@ impl Default for CommandPipeline {
 
 impl CommandPipeline {
     /// Adds a call that names keys.
-    pub(super) fn push_call(&mut self, call: RedisCall) {
-        let reply = if call.returns_array() { PipelinedReplyShape::Array } else { PipelinedReplyShape::Single };
+    pub(super) fn push_call(&mut self, call: RedisOpcodeAndArgs) {
+        let reply =
+            if call.nil_reply_is_null_array() { PipelinedReplyShape::Array } else { PipelinedReplyShape::Single };
         self.replies.push_back(reply(self.results.len()));
         self.enqueue(call, Vec::new());
     }
 
-    pub(super) fn push_reply(&mut self, output: CallReply) {
+    pub(super) fn push_reply(&mut self, output: RedisReply) {
         self.replies.push_back(PipelinedReplyShape::Single(self.results.len()));
         self.results.push(None);
         self.set_result(self.results.len() - 1, output);
@@ -95,7 +96,7 @@ impl CommandPipeline {
         self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
     }
 
-    fn enqueue(&mut self, call: RedisCall, overflow: Vec<RedisCall>) {
+    fn enqueue(&mut self, call: RedisOpcodeAndArgs, overflow: Vec<RedisOpcodeAndArgs>) {
         self.waiting.push(PipelinedCall::new(self.results.len(), call, overflow));
         self.results.push(None);
     }
@@ -109,19 +110,19 @@ impl CommandPipeline {
         self.has_written
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn buffered_reply_bytes(&self) -> usize {
+        self.buffered_reply_bytes
     }
 
     /// Estimates the replies that the next round can get from the log, up to those of one batch.
-    pub(super) fn logged_reply_bytes_max(&self) -> usize {
+    pub(super) fn reply_bound_from_first_write(&self) -> usize {
         let logged = self.waiting.iter().skip_while(|command| !command.writes);
         logged.map(PipelinedCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
     /// Prepares a round while the reply budget is overdrawn. A reply from the log cannot be dropped, so a command whose
     /// reply may be large does not share a round with writes. Returns the bytes to reserve, if one runs next.
-    pub(super) fn throttle_for_overdraft(&mut self) -> Option<usize> {
+    pub(super) fn cap_round_at_large_reply(&mut self) -> Option<usize> {
         let first_write = self.waiting.iter().position(|command| command.writes)?;
         let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
         self.round_commands_max = self.round_commands_max.min((first_write + long).max(1));
@@ -145,7 +146,7 @@ impl CommandPipeline {
         };
         let is_partial = |(batch, outcome): &(ShardBatch, ShardBatchOutcome)| matches!(outcome, ShardBatchOutcome::Replies(outputs) if outputs.len() < batch.commands.len());
         let goes_on = executed.iter().any(is_partial);
-        self.record_round(executed, port, held)?;
+        self.store_results_or_requeue(executed, port, held)?;
         if goes_on {
             // The rest is asked for at once, so let others run. Only now: until here the replies were not counted.
             tokio::task::yield_now().await;
@@ -158,7 +159,7 @@ impl CommandPipeline {
         let is_first_round = self.waiting.len() == self.results.len();
         let shard_of = port.node.slot_to_shard_fn();
         let bounds =
-            WriteBatchLimits { commands_max: self.writes_max, takes_reads: port.node.limits_abort_transactions() };
+            WriteBatchLimits { commands_max: self.writes_max, takes_reads: port.node.exceeding_limit_aborts_txn() };
         let mut batches: Vec<ShardBatch> = Vec::new();
         let mut later = Vec::new();
         for command in self.waiting.drain(..self.round_commands_max.min(self.waiting.len())) {
@@ -167,7 +168,7 @@ impl CommandPipeline {
                 batches.insert(at, ShardBatch::new(shard));
                 at
             });
-            later.extend(batches[at].push(command, bounds));
+            later.extend(batches[at].push_or_close_and_return(command, bounds));
         }
         later.extend(batches.iter_mut().flat_map(ShardBatch::take_trailing_reads));
         // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the
@@ -187,7 +188,7 @@ impl CommandPipeline {
         }
     }
 
-    fn record_round(
+    fn store_results_or_requeue(
         &mut self,
         executed: Vec<(ShardBatch, ShardBatchOutcome)>,
         port: &RedisPortState,
@@ -201,7 +202,7 @@ impl CommandPipeline {
                     if batch.commands.len() == self.writes_max {
                         self.writes_max = limits::BATCH_CALLS_MAX.min(2 * self.writes_max);
                     }
-                    self.record_batch(batch, outputs);
+                    self.store_replies_and_requeue_rest(batch, outputs);
                 }
                 ShardBatchOutcome::Replies(outputs) => found.push((batch, outputs)),
                 ShardBatchOutcome::TooLarge(commands_max) => {
@@ -212,34 +213,34 @@ impl CommandPipeline {
             }
         }
         let outputs = || found.iter().flat_map(|(_, outputs)| outputs);
-        let bytes = self.bytes + outputs().map(CallReply::approx_bytes).sum::<usize>();
-        let has_room = held.try_reserve_replies(bytes) || found.is_empty();
+        let bytes = self.buffered_reply_bytes + outputs().map(RedisReply::approx_bytes).sum::<usize>();
+        let has_room = held.reserve_replies_or_overdraw(bytes) || found.is_empty();
         if has_room || self.round_commands_max == 1 {
             // At width 1, the memory was reserved first.
             self.round_commands_max = self.round_commands_max.saturating_mul(2);
             for (batch, outputs) in found {
-                self.record_batch(batch, outputs);
+                self.store_replies_and_requeue_rest(batch, outputs);
             }
-            self.abandon_oversized_reply();
+            self.fail_oversized_split_mget();
             return Ok(());
         }
-        let first = |(batch, outputs): &(ShardBatch, Vec<CallReply>)| {
+        let first = |(batch, outputs): &(ShardBatch, Vec<RedisReply>)| {
             outputs.first().map(|output| (batch.commands[0].position, output.approx_bytes()))
         };
         let (_, first_bytes) = found.iter().filter_map(first).min().unwrap_or_default();
         self.round_commands_max = 1;
         self.requeue(found.into_iter().flat_map(|(batch, _)| batch.commands).collect());
-        held.try_reserve_replies(self.bytes);
+        held.reserve_replies_or_overdraw(self.buffered_reply_bytes);
         Err(ReplyBudgetExhausted(first_bytes))
     }
 
-    fn set_result(&mut self, place: usize, output: CallReply) {
-        self.bytes += output.approx_bytes();
+    fn set_result(&mut self, place: usize, output: RedisReply) {
+        self.buffered_reply_bytes += output.approx_bytes();
         self.results[place] = Some(output);
     }
 
     /// Records a batch's results, and requeues the commands without one.
-    fn record_batch(&mut self, mut batch: ShardBatch, outputs: Vec<CallReply>) {
+    fn store_replies_and_requeue_rest(&mut self, mut batch: ShardBatch, outputs: Vec<RedisReply>) {
         let unanswered = batch.commands.split_off(outputs.len());
         for (command, output) in batch.commands.into_iter().zip(outputs) {
             self.set_result(command.position, output);
@@ -252,50 +253,50 @@ impl CommandPipeline {
     fn fail_batch(&mut self, batch: ShardBatch, error: &RequestError, port: &RedisPortState) {
         self.has_written |= batch.has_writes() && matches!(error, RequestError::Unknown(_));
         for PipelinedCall { position, slot, writes, .. } in batch.commands {
-            self.set_result(position, port.error_reply(error, Some(slot), writes).into());
+            self.set_result(position, port.request_error_to_redis_error(error, Some(slot), writes).into());
         }
-        if is_caused_by_commands(error) {
+        if is_acl_or_space_refusal(error) {
             return;
         }
         let shard_of = port.node.slot_to_shard_fn();
         let is_behind = |it: &mut PipelinedCall| batch.shard.is_none() || shard_of(it.slot) == batch.shard;
         for PipelinedCall { position, slot, .. } in self.waiting.extract_if(.., is_behind).collect::<Vec<_>>() {
             // Whatever the outcome of the earlier commands, these changed nothing.
-            self.set_result(position, port.error_reply(error, Some(slot), false).into());
+            self.set_result(position, port.request_error_to_redis_error(error, Some(slot), false).into());
         }
     }
 
     /// Abandons a partly merged reply that exceeds the per-client reply budget.
-    fn abandon_oversized_reply(&mut self) {
-        if self.bytes <= CLIENT_REPLIES_BYTES_MAX {
+    fn fail_oversized_split_mget(&mut self) {
+        if self.buffered_reply_bytes <= CLIENT_REPLIES_BYTES_MAX {
             return;
         }
         let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), parts)) = self.replies.front() else {
             return;
         };
         let (parts, replies) = (parts.clone(), &mut self.results[parts.clone()]);
-        let bytes: usize = replies.iter().flatten().map(CallReply::approx_bytes).sum();
+        let bytes: usize = replies.iter().flatten().map(RedisReply::approx_bytes).sum();
         if bytes <= CLIENT_REPLIES_BYTES_MAX || replies.iter().all(Option::is_some) {
             return;
         }
         replies.fill(None);
-        self.bytes -= bytes;
+        self.buffered_reply_bytes -= bytes;
         self.waiting.retain(|command| !parts.contains(&command.position));
         let why = "the answer would be too large; ask for fewer keys at once";
-        self.set_result(parts.start, CallReply::Failed(why.into()));
+        self.set_result(parts.start, RedisReply::Failed(why.into()));
         self.replies[0] = PipelinedReplyShape::Single(parts.start);
     }
 
     /// Appends the replies of completed commands, in order.
     pub(super) fn write_replies(&mut self, to: &mut ReplyBuffer, protocol: RespVersion) {
         // Large values are not copied.
-        to.reserve(self.bytes.min(SMALL_BYTES) + 8 * self.replies.len());
+        to.reserve(self.buffered_reply_bytes.min(SMALL_BYTES) + 8 * self.replies.len());
         while let Some(reply) = self.replies.front() {
             let output = match reply {
                 PipelinedReplyShape::Single(place) | PipelinedReplyShape::Array(place) => {
                     match self.results[*place].take() {
                         Some(output) => {
-                            self.bytes -= output.approx_bytes();
+                            self.buffered_reply_bytes -= output.approx_bytes();
                             output
                         }
                         None => return,
@@ -307,12 +308,12 @@ impl CommandPipeline {
                         return;
                     }
                     let parts: Vec<_> = parts.iter_mut().filter_map(Option::take).collect();
-                    self.bytes -= parts.iter().map(CallReply::approx_bytes).sum::<usize>();
+                    self.buffered_reply_bytes -= parts.iter().map(RedisReply::approx_bytes).sum::<usize>();
                     merge.merge(parts)
                 }
             };
             match (reply, &output) {
-                (PipelinedReplyShape::Array(_), CallReply::Nil) => to.put_null_array(protocol),
+                (PipelinedReplyShape::Array(_), RedisReply::Nil) => to.put_null_array(protocol),
                 _ => to.put(&output, protocol),
             }
             self.replies.pop_front();

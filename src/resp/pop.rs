@@ -8,7 +8,7 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::blocking::{BlockingCall, WaitQueueTicket};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::wait::BlockingSpec;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -16,36 +16,38 @@ use super::clients::RedisClientDisconnected;
 use super::parser::args_memory_bytes;
 use super::session::RedisSession;
 use super::transaction::deep_copy_args;
-use super::wire::RedisSocket;
+use super::wire::BufferedRedisConnection;
 
 const NO_MEMORY: Failure =
     Failure::custom("OOM the node has no memory left for blocked commands; wait for fewer keys, or try again later");
 
 pub(super) async fn execute_blocking(
-    call: &RedisCall,
+    call: &RedisOpcodeAndArgs,
     wait: BlockingSpec,
     session: &mut RedisSession,
-    wire: &mut RedisSocket<impl AsyncRead + AsyncWrite + Unpin>,
-) -> Result<CallReply, RedisClientDisconnected> {
+    wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
+) -> Result<RedisReply, RedisClientDisconnected> {
     let keys_max = limits::BATCH_CALLS_MAX;
     if keys_max < wait.keys.len() {
-        return Ok(CallReply::Failed(format!("a client waits for {keys_max} keys at most").into()));
+        return Ok(RedisReply::Failed(format!("a client waits for {keys_max} keys at most").into()));
     }
     let queues = Arc::clone(&session.port.wait_queues);
     queues.yield_if_many_keys(wait.keys.len()).await;
-    let call = RedisCall { operation: call.operation, args: deep_copy_args(&call.args) };
+    let call = RedisOpcodeAndArgs { operation: call.operation, args: deep_copy_args(&call.args) };
     session.client.lock_details().command = CommandSpec::by_number(call.operation).map_or("", |it| it.name);
     let mut blocking = BlockingCall::new(queues, session.login.node.clone(), call, wait);
-    let result = match blocking.start().await.transpose() {
+    let result = match blocking.try_without_blocking().await.transpose() {
         Some(result) => result,
         // The call is also copied into the queues of its keys.
-        None if !wire.memory.park_commands(2 * args_memory_bytes(&blocking.call().args)) => Ok(NO_MEMORY.into()),
+        None if !wire.memory.try_move_input_to_parked_pool(2 * args_memory_bytes(&blocking.call().args)) => {
+            Ok(NO_MEMORY.into())
+        }
         None => {
             // Flush earlier replies before blocking.
             wire.send_replies(0).await?;
             match blocking.join_queues().await {
                 Ok(place) => {
-                    let result = block(&mut blocking, &place, session, wire).await;
+                    let result = wait_and_retry_blocked_call(&mut blocking, &place, session, wire).await;
                     place.leave().await;
                     result?
                 }
@@ -54,8 +56,8 @@ pub(super) async fn execute_blocking(
         }
     };
     let (port, call) = (&session.port, blocking.call());
-    let reply = result.unwrap_or_else(|error| port.error_reply(&error, call.slot(), true).into());
-    port.record_calls(
+    let reply = result.unwrap_or_else(|error| port.request_error_to_redis_error(&error, call.slot(), true).into());
+    port.record_command_stats(
         std::slice::from_ref(call),
         std::slice::from_ref(&reply),
         &session.client,
@@ -65,12 +67,12 @@ pub(super) async fn execute_blocking(
 }
 
 /// Waits in the queues until it has popped or its wait ends.
-async fn block(
+async fn wait_and_retry_blocked_call(
     blocking: &mut BlockingCall,
     place: &WaitQueueTicket,
     session: &mut RedisSession,
-    wire: &mut RedisSocket<impl AsyncRead + AsyncWrite + Unpin>,
-) -> Result<Result<CallReply, RequestError>, RedisClientDisconnected> {
+    wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
+) -> Result<Result<RedisReply, RequestError>, RedisClientDisconnected> {
     loop {
         session.client.mark_blocked();
         let turn = loop {
@@ -79,9 +81,9 @@ async fn block(
                 gone = wire.wait_for_disconnect() => return Err(gone),
                 ended = session.client.wait_for_unblock() => break ended.map(|()| None)?,
                 turn = blocking.wait_for_turn(place) => break Some(turn),
-                () = session.messages_ready(false) => {}
+                () = session.wait_for_pubsub_messages(false) => {}
             }
-            session.write_messages(&mut wire.replies);
+            session.buffer_pubsub_messages(&mut wire.replies);
             place.run_without_blocking_others(wire.send_replies(0)).await?;
         };
         // Whoever has unblocked it was told so, even if its turn came at the same time.

@@ -9,13 +9,13 @@ use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::BlockedClientQueues;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::capacity::RedisPortMemoryBudgets;
 use super::clients::{RedisClientInfo, RedisClientRegistry};
-use super::cluster::ClusterPortOffset;
+use super::cluster::HttpToRedisClusterPortOffset;
 use super::reply;
 use super::stats::RedisPortStats;
 use crate::access::Authenticator;
@@ -29,7 +29,7 @@ const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RedisPortSettings<'a> {
     /// How to find the other nodes, if it serves cluster clients.
-    pub(crate) cluster: Option<ClusterPortOffset>,
+    pub(crate) cluster: Option<HttpToRedisClusterPortOffset>,
     pub(crate) files: Option<u64>,
     pub(crate) memory: &'a ClientMemoryPools,
 }
@@ -40,7 +40,7 @@ pub(crate) struct RedisPortState {
     pub(super) node: Node,
     pub(super) authenticator: Arc<Authenticator>,
     /// How cluster clients find the other nodes, if it serves them.
-    pub(super) cluster: Option<ClusterPortOffset>,
+    pub(super) cluster: Option<HttpToRedisClusterPortOffset>,
     pub(super) number: u16,
     pub(super) clients: Arc<RedisClientRegistry>,
     pub(super) connections: Arc<ConnectionTable>,
@@ -81,10 +81,10 @@ impl RedisPortState {
     }
 
     /// Records the results and the duration of a batch of calls.
-    pub(super) fn record_calls(
+    pub(super) fn record_command_stats(
         &self,
-        calls: &[RedisCall],
-        outputs: &[CallReply],
+        calls: &[RedisOpcodeAndArgs],
+        outputs: &[RedisReply],
         client: &RedisClientInfo,
         took: Duration,
     ) {
@@ -98,12 +98,17 @@ impl RedisPortState {
 
     /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.
     pub(super) async fn sync_libraries(&self) -> Result<(), Failure> {
-        let synced = self.node.sync_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
-        synced.map_err(|error| self.error_reply(&error, None, false))
+        let synced = self.node.wait_for_latest_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+        synced.map_err(|error| self.request_error_to_redis_error(&error, None, false))
     }
 
     /// Returns the error reply for a command on this slot. A read-only command never has an unknown outcome.
-    pub(super) fn error_reply(&self, error: &RequestError, slot: Option<Slot>, writes: bool) -> Failure {
+    pub(super) fn request_error_to_redis_error(
+        &self,
+        error: &RequestError,
+        slot: Option<Slot>,
+        writes: bool,
+    ) -> Failure {
         if let (RequestError::Unknown(why), false) = (error, writes) {
             return Failure::new(FailureKind::TryAgain, why.to_string());
         }

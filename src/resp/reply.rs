@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::args::truncate_for_error;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -32,7 +32,7 @@ pub(super) struct ReplyBuffer {
     /// The bytes of `pieces`.
     bytes: usize,
     last: BytesMut,
-    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::restore_retry_codes`], and the codes that they stand
+    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::unmask_retryable_errors`], and the codes that they stand
     /// for.
     retry_codes: Vec<(usize, &'static str)>,
 }
@@ -51,46 +51,46 @@ impl ReplyBuffer {
         self.last.reserve(bytes);
     }
 
-    pub(super) fn put(&mut self, output: &CallReply, protocol: RespVersion) {
+    pub(super) fn put(&mut self, output: &RedisReply, protocol: RespVersion) {
         match output {
-            CallReply::Nil if protocol == RespVersion::Resp3 => self.last.put_slice(b"_\r\n"),
-            CallReply::Nil => self.last.put_slice(b"$-1\r\n"),
-            CallReply::Done => self.last.put_slice(b"+OK\r\n"),
-            CallReply::Status(text) => self.put_text(b'+', text),
-            CallReply::Integer(number) => self.put_number(b':', *number),
-            CallReply::Bytes(bytes) => self.put_bytes(bytes),
-            CallReply::Number(text) if protocol == RespVersion::Resp3 => self.put_text(b',', text),
-            CallReply::Number(text) => {
+            RedisReply::Nil if protocol == RespVersion::Resp3 => self.last.put_slice(b"_\r\n"),
+            RedisReply::Nil => self.last.put_slice(b"$-1\r\n"),
+            RedisReply::Done => self.last.put_slice(b"+OK\r\n"),
+            RedisReply::Status(text) => self.put_text(b'+', text),
+            RedisReply::Integer(number) => self.put_number(b':', *number),
+            RedisReply::Bytes(bytes) => self.put_bytes(bytes),
+            RedisReply::Number(text) if protocol == RespVersion::Resp3 => self.put_text(b',', text),
+            RedisReply::Number(text) => {
                 self.put_length_line(b'$', text.len());
                 self.last.put_slice(text.as_bytes());
                 self.last.put_slice(b"\r\n");
             }
             // RESP2 has no sets or maps.
-            CallReply::Set(list) if protocol == RespVersion::Resp3 => self.put_list(b'~', list, protocol),
-            CallReply::List(list) | CallReply::Set(list) => self.put_list(b'*', list, protocol),
-            CallReply::Map(pairs) => {
+            RedisReply::Set(list) if protocol == RespVersion::Resp3 => self.put_list(b'~', list, protocol),
+            RedisReply::List(list) | RedisReply::Set(list) => self.put_list(b'*', list, protocol),
+            RedisReply::Map(pairs) => {
                 let is_map = protocol == RespVersion::Resp3;
                 self.put_length_line(if is_map { b'%' } else { b'*' }, if is_map { 1 } else { 2 } * pairs.len());
                 self.put_pairs(pairs, protocol, false);
             }
-            CallReply::Pairs(pairs) => {
+            RedisReply::Pairs(pairs) => {
                 let are_apart = protocol == RespVersion::Resp3;
                 self.put_length_line(b'*', if are_apart { 1 } else { 2 } * pairs.len());
                 self.put_pairs(pairs, protocol, are_apart);
             }
-            CallReply::Named(pairs) => {
+            RedisReply::Named(pairs) => {
                 let is_map = protocol == RespVersion::Resp3;
                 self.put_length_line(if is_map { b'%' } else { b'*' }, pairs.len());
                 self.put_pairs(pairs, protocol, !is_map);
             }
-            CallReply::Failed(failure) => self.put_error(failure),
-            CallReply::Error(text) => self.put_text(b'-', text),
-            CallReply::WithMessages(reply, _) => self.put(reply, protocol),
+            RedisReply::Failed(failure) => self.put_error_masking_retryable(failure),
+            RedisReply::Error(text) => self.put_text(b'-', text),
+            RedisReply::WithMessages(reply, _) => self.put(reply, protocol),
         }
     }
 
     /// Appends a push: a message, or a subscription change.
-    pub(super) fn put_push(&mut self, items: &[CallReply], protocol: RespVersion) {
+    pub(super) fn put_push(&mut self, items: &[RedisReply], protocol: RespVersion) {
         let kind = if protocol == RespVersion::Resp3 { b'>' } else { b'*' };
         self.put_list(kind, items, protocol);
     }
@@ -98,12 +98,12 @@ impl ReplyBuffer {
     pub(super) fn put_null_array(&mut self, protocol: RespVersion) {
         match protocol {
             RespVersion::Resp2 => self.last.put_slice(b"*-1\r\n"),
-            RespVersion::Resp3 => self.put(&CallReply::Nil, protocol),
+            RespVersion::Resp3 => self.put(&RedisReply::Nil, protocol),
         }
     }
 
     /// Appends an error, with a code that clients do not retry on.
-    fn put_error(&mut self, failure: &Failure) {
+    fn put_error_masking_retryable(&mut self, failure: &Failure) {
         let code = failure.kind().prefix();
         if CLIENT_RETRIED_KINDS.contains(&failure.kind()) {
             self.seal_chunk();
@@ -118,24 +118,24 @@ impl ReplyBuffer {
     }
 
     /// Whether some are errors that a client could retry.
-    pub(super) fn has_retry_codes(&self) -> bool {
+    pub(super) fn has_masked_retryable_errors(&self) -> bool {
         !self.retry_codes.is_empty()
     }
 
     /// Gives these errors their own codes, once it is safe to resend their whole pipeline.
-    pub(super) fn restore_retry_codes(&mut self) {
+    pub(super) fn unmask_retryable_errors(&mut self) {
         for (at, code) in std::mem::take(&mut self.retry_codes) {
             self.pieces[at] = format!("-{code}").into();
             self.bytes = self.bytes + self.pieces[at].len() - NO_RETRY_CODE.len();
         }
     }
 
-    fn put_list(&mut self, kind: u8, list: &[CallReply], protocol: RespVersion) {
+    fn put_list(&mut self, kind: u8, list: &[RedisReply], protocol: RespVersion) {
         self.put_length_line(kind, list.len());
         list.iter().for_each(|output| self.put(output, protocol));
     }
 
-    fn put_pairs(&mut self, pairs: &[(CallReply, CallReply)], protocol: RespVersion, are_apart: bool) {
+    fn put_pairs(&mut self, pairs: &[(RedisReply, RedisReply)], protocol: RespVersion, are_apart: bool) {
         for (name, output) in pairs {
             if are_apart {
                 self.put_length_line(b'*', 2);
@@ -240,16 +240,16 @@ impl ReplyBuffer {
     }
 }
 
-pub(super) fn map_reply<const N: usize>(pairs: [(&str, CallReply); N]) -> CallReply {
-    CallReply::Map(pairs.into_iter().map(|(name, output)| (text_reply(name), output)).collect())
+pub(super) fn map_reply<const N: usize>(pairs: [(&str, RedisReply); N]) -> RedisReply {
+    RedisReply::Map(pairs.into_iter().map(|(name, output)| (text_reply(name), output)).collect())
 }
 
-pub(super) fn text_reply(text: &str) -> CallReply {
-    CallReply::Bytes(text.to_owned().into())
+pub(super) fn text_reply(text: &str) -> RedisReply {
+    RedisReply::Bytes(text.to_owned().into())
 }
 
-pub(super) fn count_reply(count: impl TryInto<i64>) -> CallReply {
-    CallReply::Integer(count.try_into().unwrap_or(i64::MAX))
+pub(super) fn count_reply(count: impl TryInto<i64>) -> RedisReply {
+    RedisReply::Integer(count.try_into().unwrap_or(i64::MAX))
 }
 
 /// Returns Redis's error for a subcommand with more than its optional arguments.
@@ -265,7 +265,7 @@ pub(super) fn unknown_or_wrong_arity(arg: &[u8]) -> Failure {
 }
 
 /// Whether a reply says that its command was certainly not applied.
-pub(super) fn is_definitely_not_applied(reply: &CallReply) -> bool {
+pub(super) fn is_definitely_not_applied(reply: &RedisReply) -> bool {
     reply.failure().is_some_and(|failure| failure.kind() != FailureKind::OutcomeUnknown)
 }
 
@@ -319,7 +319,7 @@ mod tests {
         taken
     }
 
-    async fn assert_encodes_to(output: CallReply, second: &str, third: &str) {
+    async fn assert_encodes_to(output: RedisReply, second: &str, third: &str) {
         for (protocol, expected) in [(RespVersion::Resp2, second), (RespVersion::Resp3, third)] {
             let mut replies = ReplyBuffer::default();
             replies.put(&output, protocol);
@@ -329,23 +329,23 @@ mod tests {
 
     #[tokio::test]
     async fn replies_encode_in_resp2_and_resp3() {
-        let list = vec![CallReply::Integer(i64::MIN), CallReply::Integer(0), text_reply("a\r\n"), CallReply::Nil];
+        let list = vec![RedisReply::Integer(i64::MIN), RedisReply::Integer(0), text_reply("a\r\n"), RedisReply::Nil];
         assert_encodes_to(
-            CallReply::List(list),
+            RedisReply::List(list),
             "*4\\r\\n:-9223372036854775808\\r\\n:0\\r\\n$3\\r\\na\\r\\n\\r\\n$-1\\r\\n",
             "*4\\r\\n:-9223372036854775808\\r\\n:0\\r\\n$3\\r\\na\\r\\n\\r\\n_\\r\\n",
         )
         .await;
-        let pair = || (text_reply("a"), CallReply::Number("1.5".into()));
+        let pair = || (text_reply("a"), RedisReply::Number("1.5".into()));
         assert_encodes_to(
-            CallReply::List(vec![CallReply::Map(vec![pair()]), CallReply::Pairs(vec![pair()])]),
+            RedisReply::List(vec![RedisReply::Map(vec![pair()]), RedisReply::Pairs(vec![pair()])]),
             "*2\\r\\n*2\\r\\n$1\\r\\na\\r\\n$3\\r\\n1.5\\r\\n*2\\r\\n$1\\r\\na\\r\\n$3\\r\\n1.5\\r\\n",
             "*2\\r\\n%1\\r\\n$1\\r\\na\\r\\n,1.5\\r\\n*1\\r\\n*2\\r\\n$1\\r\\na\\r\\n,1.5\\r\\n",
         )
         .await;
-        let set = CallReply::Set(vec![text_reply("a")]);
+        let set = RedisReply::Set(vec![text_reply("a")]);
         assert_encodes_to(set, "*1\\r\\n$1\\r\\na\\r\\n", "~1\\r\\n$1\\r\\na\\r\\n").await;
-        let failed = CallReply::Failed("a\r\n+OK".into());
+        let failed = RedisReply::Failed("a\r\n+OK".into());
         assert_encodes_to(failed, "-ERR a  +OK\\r\\n", "-ERR a  +OK\\r\\n").await;
     }
 
@@ -356,7 +356,7 @@ mod tests {
             let len = if n % 3 == 0 { SHARED_BYTES_MIN } else { usize::from(n) };
             let value = Bytes::from(vec![n; len]);
             expected.extend([format!("${len}\r\n").as_bytes(), &value, b"\r\n"].concat());
-            replies.put(&CallReply::Bytes(value), RespVersion::Resp2);
+            replies.put(&RedisReply::Bytes(value), RespVersion::Resp2);
         }
         assert!(IO_SLICES_MAX < replies.pieces.len());
         assert_eq!(replies.len(), expected.len());

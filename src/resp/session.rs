@@ -58,12 +58,12 @@ impl RedisSession {
     pub(super) fn log_out_if_revoked(&mut self) {
         if !self.needs_login() && !self.login.is_valid() {
             self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
-            self.transaction.abort();
+            self.transaction.mark_failed_if_open();
         }
     }
 
     /// Whether commands run as they arrive: the client is logged in and not queueing a transaction.
-    pub(super) fn executes_immediately(&self) -> bool {
+    pub(super) fn is_logged_in_and_not_in_multi(&self) -> bool {
         !self.needs_login() && !self.transaction.is_open()
     }
 
@@ -73,12 +73,12 @@ impl RedisSession {
     }
 
     /// Appends messages for the client. Returns whether there were any.
-    pub(super) fn write_messages(&mut self, replies: &mut ReplyBuffer) -> bool {
+    pub(super) fn buffer_pubsub_messages(&mut self, replies: &mut ReplyBuffer) -> bool {
         0 < self.subscriptions.write_messages(replies, self.protocol)
     }
 
     /// Waits for a message to push, unless there `is_already` one.
-    pub(super) async fn messages_ready(&self, is_already: bool) {
+    pub(super) async fn wait_for_pubsub_messages(&self, is_already: bool) {
         if !is_already {
             self.subscriptions.messages_ready().await;
         }

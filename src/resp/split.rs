@@ -4,7 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::port::RedisPortState;
@@ -13,7 +13,7 @@ use super::reply::is_definitely_not_applied;
 #[derive(Debug)]
 pub(super) struct CrossSlotSplitCommand {
     /// For each slot, the calls to run atomically: several only if one cannot take all its keys.
-    pub(super) parts: Vec<Vec<RedisCall>>,
+    pub(super) parts: Vec<Vec<RedisOpcodeAndArgs>>,
     pub(super) merge: CrossSlotReplyMerge,
 }
 
@@ -59,7 +59,7 @@ pub(super) fn split_by_slot(
     let mut parts = Vec::new();
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {
         let calls = keys.chunks(limits::CALL_ARGS_MAX / step).map(call);
-        match calls.collect::<Result<_, _>>().and_then(check_entry_size) {
+        match calls.collect::<Result<_, _>>().and_then(check_calls_fit_one_log_entry) {
             Ok(calls) => parts.push(calls),
             // Torn values would be a wrong result. Programs that clear or count keys in bulk would rather go on.
             Err(why) if matches!(operation.name, "MGET" | "MSET") => return Err(why),
@@ -79,8 +79,8 @@ pub(super) fn split_by_slot(
 }
 
 /// Checks that a slot's calls fit into one log entry.
-fn check_entry_size(calls: Vec<RedisCall>) -> Result<Vec<RedisCall>, Failure> {
-    let (bytes, bytes_max) = (calls.iter().map(RedisCall::encoded_bytes).sum(), limits::TRANSACTION_BYTES_MAX);
+fn check_calls_fit_one_log_entry(calls: Vec<RedisOpcodeAndArgs>) -> Result<Vec<RedisOpcodeAndArgs>, Failure> {
+    let (bytes, bytes_max) = (calls.iter().map(RedisOpcodeAndArgs::encoded_bytes).sum(), limits::TRANSACTION_BYTES_MAX);
     if bytes_max < bytes {
         let why = format!(
             "the command has {bytes} bytes for one slot, and may have {bytes_max}; nothing was changed, so send several"
@@ -91,18 +91,18 @@ fn check_entry_size(calls: Vec<RedisCall>) -> Result<Vec<RedisCall>, Failure> {
 }
 
 impl CrossSlotReplyMerge {
-    pub(super) fn merge(&self, parts: Vec<CallReply>) -> CallReply {
+    pub(super) fn merge(&self, parts: Vec<RedisReply>) -> RedisReply {
         let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_definitely_not_applied);
-        match (self, concatenate_replies(parts)) {
+        match (self, sum_or_concat_replies(parts)) {
             // Any other error would say that nothing was applied.
-            (_, CallReply::Failed(why)) if may_be_written => CallReply::Failed(Failure::new(
+            (_, RedisReply::Failed(why)) if may_be_written => RedisReply::Failed(Failure::new(
                 FailureKind::OutcomeUnknown,
                 format!("some of the keys may have been written: {why}"),
             )),
-            (Self::Values(positions), CallReply::List(values)) => {
-                let mut ordered = vec![CallReply::Nil; positions.len()];
+            (Self::Values(positions), RedisReply::List(values)) => {
+                let mut ordered = vec![RedisReply::Nil; positions.len()];
                 positions.iter().zip(values).for_each(|(at, value)| ordered[*at] = value);
-                CallReply::List(ordered)
+                RedisReply::List(ordered)
             }
             (_, merged) => merged,
         }
@@ -110,13 +110,13 @@ impl CrossSlotReplyMerge {
 }
 
 /// Merges the replies of calls of one operation: lists are concatenated, counts added, and the first error wins.
-pub(super) fn concatenate_replies(outputs: Vec<CallReply>) -> CallReply {
+pub(super) fn sum_or_concat_replies(outputs: Vec<RedisReply>) -> RedisReply {
     let merged = outputs.into_iter().reduce(|merged, next| match (merged, next) {
-        (CallReply::Failed(why), _) | (_, CallReply::Failed(why)) => CallReply::Failed(why),
-        (CallReply::Integer(sum), CallReply::Integer(count)) => CallReply::Integer(sum + count),
-        (CallReply::List(mut all), CallReply::List(more)) => {
+        (RedisReply::Failed(why), _) | (_, RedisReply::Failed(why)) => RedisReply::Failed(why),
+        (RedisReply::Integer(sum), RedisReply::Integer(count)) => RedisReply::Integer(sum + count),
+        (RedisReply::List(mut all), RedisReply::List(more)) => {
             all.extend(more);
-            CallReply::List(all)
+            RedisReply::List(all)
         }
         (done, _) => done,
     });
@@ -129,14 +129,14 @@ mod tests {
 
     #[test]
     fn partly_applied_multi_slot_write_is_reported_as_unknown() {
-        let refused = || CallReply::Failed(Failure::new(FailureKind::TryAgain, "later"));
-        let unknown = || CallReply::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
+        let refused = || RedisReply::Failed(Failure::new(FailureKind::TryAgain, "later"));
+        let unknown = || RedisReply::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
         let is_unknown =
             |parts, merge: CrossSlotReplyMerge| merge.merge(parts).failed_with(FailureKind::OutcomeUnknown);
-        assert!(is_unknown(vec![CallReply::Done, refused()], CrossSlotReplyMerge::Writes));
+        assert!(is_unknown(vec![RedisReply::Done, refused()], CrossSlotReplyMerge::Writes));
         assert!(is_unknown(vec![refused(), unknown()], CrossSlotReplyMerge::Writes));
         assert!(!is_unknown(vec![refused(), refused()], CrossSlotReplyMerge::Writes));
-        assert!(!is_unknown(vec![CallReply::Integer(1), refused()], CrossSlotReplyMerge::Counts));
-        assert_eq!(CrossSlotReplyMerge::Writes.merge(vec![CallReply::Done, CallReply::Done]), CallReply::Done);
+        assert!(!is_unknown(vec![RedisReply::Integer(1), refused()], CrossSlotReplyMerge::Counts));
+        assert_eq!(CrossSlotReplyMerge::Writes.merge(vec![RedisReply::Done, RedisReply::Done]), RedisReply::Done);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_state::commands::args::parse_integer;
 use steadfast_state::commands::{CommandSpec, OPERATIONS};
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::Failure;
 
 use super::clients::RedisClientInfo;
@@ -102,7 +102,13 @@ impl SlowlogSettings {
 
 impl RedisPortStats {
     /// Records the duration of a batch of calls, including waiting.
-    pub(super) fn record_latency(&mut self, calls: &[RedisCall], client: &RedisClientInfo, at_ms: u64, took: Duration) {
+    pub(super) fn record_latency(
+        &mut self,
+        calls: &[RedisOpcodeAndArgs],
+        client: &RedisClientInfo,
+        at_ms: u64,
+        took: Duration,
+    ) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
         for call in calls {
@@ -114,7 +120,7 @@ impl RedisPortStats {
         let SlowlogSettings { slowlog_threshold_us, latency_threshold_ms, .. } = self.settings;
         if u64::try_from(slowlog_threshold_us).is_ok_and(|least| least <= us) {
             // These only waited, and one pipeline of them would fill the log. A threshold of 0 asks for all.
-            let is_quick = |call: &RedisCall| {
+            let is_quick = |call: &RedisOpcodeAndArgs| {
                 CommandSpec::by_number(call.operation).is_some_and(|it| matches!(it.name, "GET" | "SET"))
             };
             let runs = calls.chunk_by(|a, b| a.operation == b.operation && is_quick(a) && 0 < slowlog_threshold_us);
@@ -129,22 +135,22 @@ impl RedisPortStats {
         self.connection_commands += 1;
     }
 
-    pub(super) fn count_hits_and_misses(&mut self, call: &RedisCall, output: &CallReply) {
+    pub(super) fn count_hits_and_misses(&mut self, call: &RedisOpcodeAndArgs, output: &RedisReply) {
         match output {
-            CallReply::Failed(_) | CallReply::Error(_) => self.failures += 1,
+            RedisReply::Failed(_) | RedisReply::Error(_) => self.failures += 1,
             _ if call.is_write() => {}
-            CallReply::Bytes(_) => self.hits += 1,
-            CallReply::Nil => self.misses += 1,
-            CallReply::List(list) => list.iter().for_each(|output| self.count_hits_and_misses(call, output)),
-            CallReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
-            CallReply::Done
-            | CallReply::Integer(_)
-            | CallReply::Number(_)
-            | CallReply::Status(_)
-            | CallReply::Set(_)
-            | CallReply::Pairs(_)
-            | CallReply::Named(_)
-            | CallReply::Map(_) => {}
+            RedisReply::Bytes(_) => self.hits += 1,
+            RedisReply::Nil => self.misses += 1,
+            RedisReply::List(list) => list.iter().for_each(|output| self.count_hits_and_misses(call, output)),
+            RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
+            RedisReply::Done
+            | RedisReply::Integer(_)
+            | RedisReply::Number(_)
+            | RedisReply::Status(_)
+            | RedisReply::Set(_)
+            | RedisReply::Pairs(_)
+            | RedisReply::Named(_)
+            | RedisReply::Map(_) => {}
         }
     }
 
@@ -152,12 +158,12 @@ impl RedisPortStats {
         &mut self.settings
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset_command_counters(&mut self) {
         self.commands.fill(CommandLatencyStats::default());
         (self.connection_commands, self.hits, self.misses, self.failures) = (0, 0, 0, 0);
     }
 
-    fn record_slowlog(&mut self, call: &RedisCall, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
+    fn record_slowlog(&mut self, call: &RedisOpcodeAndArgs, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
         let name = CommandSpec::by_number(call.operation).map(|operation| operation.name);
         let args = call.args.iter().take(SLOWLOG_ARGS_MAX).map(|arg| {
             // A slice would pin the whole read buffer.
@@ -183,45 +189,45 @@ impl RedisPortStats {
     }
 
     /// Returns the latest slow commands: 10, or as many as asked for.
-    pub(super) fn handle_slowlog(&self, count: Option<&Bytes>) -> Result<CallReply, Failure> {
+    pub(super) fn slowlog_get_reply(&self, count: Option<&Bytes>) -> Result<RedisReply, Failure> {
         let count = count.map_or(Some(10), |count| parse_integer(count)).filter(|count| -1 <= *count);
         let count = count.ok_or("count should be greater than or equal to -1")?;
         let latest = self.slow.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
-        Ok(CallReply::List(latest.map(SlowlogEntry::to_reply).collect()))
+        Ok(RedisReply::List(latest.map(SlowlogEntry::to_reply).collect()))
     }
 
     pub(super) fn slow_log_len(&self) -> usize {
         self.slow.len()
     }
 
-    pub(super) fn reset_slow_log(&mut self) -> CallReply {
+    pub(super) fn reset_slow_log(&mut self) -> RedisReply {
         self.slow.clear();
-        CallReply::Done
+        RedisReply::Done
     }
 
-    pub(super) fn latency_latest(&self) -> CallReply {
+    pub(super) fn latency_latest(&self) -> RedisReply {
         let longest = count_reply(self.longest.as_millis());
         let latest = self.latency_history.back().map(|(at, took)| {
-            CallReply::List(vec![text_reply(LATENCY_EVENT), count_reply(*at), count_reply(took.as_millis()), longest])
+            RedisReply::List(vec![text_reply(LATENCY_EVENT), count_reply(*at), count_reply(took.as_millis()), longest])
         });
-        CallReply::List(latest.into_iter().collect())
+        RedisReply::List(latest.into_iter().collect())
     }
 
-    pub(super) fn latency_history(&self, event: &Bytes) -> CallReply {
+    pub(super) fn latency_history(&self, event: &Bytes) -> RedisReply {
         let spikes = self.latency_history.iter().filter(|_| is_known_latency_event(event));
-        let shown = spikes.map(|(at, took)| CallReply::List(vec![count_reply(*at), count_reply(took.as_millis())]));
-        CallReply::List(shown.collect())
+        let shown = spikes.map(|(at, took)| RedisReply::List(vec![count_reply(*at), count_reply(took.as_millis())]));
+        RedisReply::List(shown.collect())
     }
 
     /// Returns how many of these events, or of all, had spikes.
-    pub(super) fn reset_latency_events(&mut self, events: &[Bytes]) -> CallReply {
+    pub(super) fn reset_latency_events(&mut self, events: &[Bytes]) -> RedisReply {
         let resets =
             (events.is_empty() || events.iter().any(is_known_latency_event)) && !self.latency_history.is_empty();
         if resets {
             self.latency_history.clear();
             self.longest = Duration::ZERO;
         }
-        CallReply::Integer(resets.into())
+        RedisReply::Integer(resets.into())
     }
 
     /// Returns the commands that were called, with their client-facing names.
@@ -231,19 +237,19 @@ impl RedisPortStats {
         counted.map(|(operation, counted)| (operation.name.to_ascii_lowercase(), counted))
     }
 
-    pub(super) fn latency_histogram(&self, names: &[Bytes]) -> CallReply {
+    pub(super) fn latency_histogram(&self, names: &[Bytes]) -> RedisReply {
         let is_meant =
             |asked: &str| names.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(asked.as_bytes()));
         let of = |(name, counted): (String, &CommandLatencyStats)| {
             let upto = counted.cumulative_buckets().map(|(us, calls)| (count_reply(us), count_reply(calls)));
-            let shown = [("calls", count_reply(counted.calls)), ("histogram_usec", CallReply::Map(upto.collect()))];
+            let shown = [("calls", count_reply(counted.calls)), ("histogram_usec", RedisReply::Map(upto.collect()))];
             (text_reply(&name), map_reply(shown))
         };
-        CallReply::Map(self.called_commands().filter(|(name, _)| is_meant(name)).map(of).collect())
+        RedisReply::Map(self.called_commands().filter(|(name, _)| is_meant(name)).map(of).collect())
     }
 
     /// Draws a line for each recent spike.
-    pub(super) fn latency_graph(&self, event: &Bytes) -> Result<CallReply, Failure> {
+    pub(super) fn latency_graph(&self, event: &Bytes) -> Result<RedisReply, Failure> {
         if !is_known_latency_event(event) || self.latency_history.is_empty() {
             return Err(format!("No samples available for event '{}'", event.escape_ascii()).into());
         }
@@ -329,14 +335,14 @@ impl CommandLatencyStats {
 }
 
 impl SlowlogEntry {
-    fn to_reply(&self) -> CallReply {
-        CallReply::List(vec![
-            CallReply::Integer(self.id),
+    fn to_reply(&self) -> RedisReply {
+        RedisReply::List(vec![
+            RedisReply::Integer(self.id),
             count_reply(self.at_ms / 1_000),
             count_reply(self.duration.as_micros()),
-            CallReply::List(self.args.iter().cloned().map(CallReply::Bytes).collect()),
+            RedisReply::List(self.args.iter().cloned().map(RedisReply::Bytes).collect()),
             text_reply(&self.address),
-            CallReply::Bytes(self.name.clone()),
+            RedisReply::Bytes(self.name.clone()),
         ])
     }
 }
@@ -356,12 +362,12 @@ mod tests {
         RedisClientRegistry::default().register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into())
     }
 
-    fn test_call(name: &'static str) -> RedisCall {
+    fn test_call(name: &'static str) -> RedisOpcodeAndArgs {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-        RedisCall { operation, args: vec![Bytes::from_static(b"k")] }
+        RedisOpcodeAndArgs { operation, args: vec![Bytes::from_static(b"k")] }
     }
 
-    fn encode_as_resp2(reply: &CallReply) -> String {
+    fn encode_as_resp2(reply: &RedisReply) -> String {
         let mut replies = super::super::reply::ReplyBuffer::default();
         replies.put(reply, super::super::reply::RespVersion::Resp2);
         replies.to_text()
@@ -376,7 +382,7 @@ mod tests {
         assert_eq!(encode_as_resp2(&stats.latency_latest()), "*1 *4 $7 command :8 :200 :300");
         assert_eq!(encode_as_resp2(&stats.latency_history(&LATENCY_EVENT.into())), "*2 *2 :6 :300 *2 :8 :200");
         assert!(
-            encode_as_resp2(&stats.latency_graph(&LATENCY_EVENT.into()).unwrap_or_else(CallReply::from))
+            encode_as_resp2(&stats.latency_graph(&LATENCY_EVENT.into()).unwrap_or_else(RedisReply::from))
                 .contains("8 200 ms ####")
         );
         assert!(stats.latency_doctor().contains("300 ms at most, and 200 ms"));
@@ -384,7 +390,7 @@ mod tests {
         assert_eq!(encode_as_resp2(&stats.reset_latency_events(&[])), ":1");
         assert_eq!(encode_as_resp2(&stats.latency_latest()), "*0");
         assert_eq!(
-            encode_as_resp2(&stats.latency_graph(&LATENCY_EVENT.into()).unwrap_or_else(CallReply::from)),
+            encode_as_resp2(&stats.latency_graph(&LATENCY_EVENT.into()).unwrap_or_else(RedisReply::from)),
             "-ERR No samples available for event 'command'"
         );
     }
@@ -428,7 +434,7 @@ mod tests {
         assert_eq!(stats.settings_mut().set(b"SLOWLOG-MAX-LEN", b"2"), Some(()));
         assert_eq!((slow(&mut stats, 0), slow(&mut stats, 0)), (2, 2));
         assert_eq!(stats.settings_mut().set(b"slowlog-log-slower-than", b"-1"), Some(()));
-        assert_eq!(stats.reset_slow_log(), CallReply::Done);
+        assert_eq!(stats.reset_slow_log(), RedisReply::Done);
         assert_eq!(slow(&mut stats, 1 << 40), 0);
         for (name, value) in [("slowlog-max-len", "-1"), ("slowlog-max-len", "x"), ("save", "1")] {
             assert_eq!(stats.settings_mut().set(name.as_bytes(), value.as_bytes()), None);

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::{MessageDelivery, PubSubMessage, Subscriber, SubscriptionKind};
-use steadfast_state::entry::call::CallReply;
+use steadfast_raft::service::pubsub::{MessageWithMatchedPattern, PubSubMessage, Subscriber, SubscriptionKind};
+use steadfast_state::entry::call::RedisReply;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
 use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::port::RedisPortState;
 use super::reply::{ReplyBuffer, RespVersion, count_reply};
-use super::wire::RedisSocket;
+use super::wire::BufferedRedisConnection;
 use crate::listener::SMALL_BYTES;
 
 /// How often the rights of a subscriber without messages are checked.
@@ -58,7 +58,7 @@ impl RedisSubscriptions {
     }
 
     /// Returns the count reported to the client; shard channels are counted separately.
-    fn reported_count(&self, interest: SubscriptionKind) -> usize {
+    fn count_for_subscribe_reply(&self, interest: SubscriptionKind) -> usize {
         match interest {
             SubscriptionKind::Channel | SubscriptionKind::Pattern => {
                 self.count(SubscriptionKind::Channel) + self.count(SubscriptionKind::Pattern)
@@ -73,7 +73,7 @@ impl RedisSubscriptions {
         change: SubscriptionCommand,
         names: &[Bytes],
         protocol: RespVersion,
-        wire: &mut RedisSocket<impl AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         let SubscriptionCommand { name, interest, subscribes } = change;
         // Messages published earlier precede the reply.
@@ -91,14 +91,14 @@ impl RedisSubscriptions {
                 self.port.node.new_subscriber(move || client.abort())
             });
             if let Err(why) = subscriber.check_limits(interest, names.iter().map(|name| &name[..])) {
-                wire.replies.put(&CallReply::Failed(why.to_string().into()), protocol);
+                wire.replies.put(&RedisReply::Failed(why.to_string().into()), protocol);
                 names.clear();
             }
         } else if names.is_empty() {
             names = self.subscriber.as_ref().map_or_else(Vec::new, |it| it.subscribed_names(interest));
             if names.is_empty() {
-                let left = count_reply(self.reported_count(interest));
-                wire.replies.put_push(&[static_bulk(name), CallReply::Nil, left], protocol);
+                let left = count_reply(self.count_for_subscribe_reply(interest));
+                wire.replies.put_push(&[static_bulk(name), RedisReply::Nil, left], protocol);
             }
         }
         for asked in names {
@@ -107,8 +107,8 @@ impl RedisSubscriptions {
                 Some(subscriber) => subscriber.unsubscribe(interest, &asked),
                 None => {}
             }
-            let left = count_reply(self.reported_count(interest));
-            wire.replies.put_push(&[static_bulk(name), CallReply::Bytes(asked), left], protocol);
+            let left = count_reply(self.count_for_subscribe_reply(interest));
+            wire.replies.put_push(&[static_bulk(name), RedisReply::Bytes(asked), left], protocol);
             if SMALL_BYTES < wire.replies.len() {
                 wire.send_replies(0).await?;
             }
@@ -125,21 +125,21 @@ impl RedisSubscriptions {
     /// Appends a batch of queued messages and returns their count. Earlier output must have been sent.
     pub(super) fn write_messages(&mut self, replies: &mut ReplyBuffer, protocol: RespVersion) -> usize {
         let Some(subscriber) = &mut self.subscriber else { return 0 };
-        let rights = self.node.caller_rights();
+        let rights = self.node.caller_rights_if_restricted();
         let Ok(rights) = rights.and_then(|it| subscriber.reauthorize(it.as_ref()).map(|()| it)) else {
             self.client.abort();
             return 0;
         };
         let taken = subscriber.take_messages(SMALL_BYTES);
-        for MessageDelivery { message, pattern } in taken {
+        for MessageWithMatchedPattern { message, pattern } in taken {
             let PubSubMessage { to, channel, payload, .. } = &**message;
             if rights.as_ref().is_some_and(|rights| !rights.may_receive(channel, payload)) {
                 continue;
             }
-            let [channel, payload] = [channel, payload].map(|it| CallReply::Bytes(it.clone()));
+            let [channel, payload] = [channel, payload].map(|it| RedisReply::Bytes(it.clone()));
             match (pattern, to) {
                 (Some(pattern), _) => {
-                    let pattern = CallReply::Bytes(pattern.clone());
+                    let pattern = RedisReply::Bytes(pattern.clone());
                     replies.put_push(&[static_bulk("pmessage"), pattern, channel, payload], protocol);
                 }
                 (None, SubscriptionKind::ShardChannel) => {
@@ -165,6 +165,6 @@ impl RedisSubscriptions {
     }
 }
 
-fn static_bulk(arg: &'static str) -> CallReply {
-    CallReply::Bytes(Bytes::from_static(arg.as_bytes()))
+fn static_bulk(arg: &'static str) -> RedisReply {
+    RedisReply::Bytes(Bytes::from_static(arg.as_bytes()))
 }

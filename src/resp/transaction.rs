@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::CROSSSLOT;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
@@ -43,13 +43,13 @@ pub(super) struct MultiState {
     watched: Vec<Condition>,
     /// The bytes of their names.
     watched_bytes: usize,
-    failed_watches: FailedWatches,
+    failed_watches: WatchCommandErrors,
     parked: MemoryReservation,
 }
 
 /// The `WATCH` commands that failed. Their keys are unguarded, so `EXEC` must not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FailedWatches {
+enum WatchCommandErrors {
     None,
     /// One, with this hash of its keys. Clients may retry it by themselves.
     One(u64),
@@ -58,10 +58,10 @@ enum FailedWatches {
 
 #[derive(Debug, Default)]
 struct MultiQueue {
-    calls: Vec<RedisCall>,
+    calls: Vec<RedisOpcodeAndArgs>,
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
-    deferred: DeferredCommands,
+    deferred: CommandsDeferredAfterExec,
     /// Their bytes in a log entry.
     entry_bytes: usize,
     memory_bytes: usize,
@@ -70,11 +70,11 @@ struct MultiQueue {
 }
 
 /// Connection commands to run after the others, with the positions of their replies.
-pub(super) type DeferredCommands = Vec<(usize, Vec<Bytes>)>;
+pub(super) type CommandsDeferredAfterExec = Vec<(usize, Vec<Bytes>)>;
 
 impl MultiState {
     pub(super) fn new(port: &RedisPortState) -> Self {
-        let (failed_watches, parked) = (FailedWatches::None, port.capacity.new_parked_reservation());
+        let (failed_watches, parked) = (WatchCommandErrors::None, port.capacity.new_parked_reservation());
         Self { queue: None, watched: Vec::new(), watched_bytes: 0, failed_watches, parked }
     }
 
@@ -89,30 +89,30 @@ impl MultiState {
     /// Returns about how large the reply to `EXEC` can be; 0 if it is short.
     pub(super) fn reply_bytes_max(&self) -> usize {
         let calls = self.queue.iter().flat_map(|queue| &queue.calls);
-        calls.map(RedisCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
+        calls.map(RedisOpcodeAndArgs::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
-    pub(super) fn begin(&mut self) -> Result<CallReply, Failure> {
+    pub(super) fn begin(&mut self) -> Result<RedisReply, Failure> {
         if self.is_open() {
             return Err("MULTI calls can not be nested".into());
         }
         self.queue = Some(MultiQueue::default());
-        Ok(CallReply::Done)
+        Ok(RedisReply::Done)
     }
 
-    pub(super) fn discard(&mut self) -> Result<CallReply, Failure> {
+    pub(super) fn discard(&mut self) -> Result<RedisReply, Failure> {
         self.queue.take().ok_or("DISCARD without MULTI")?;
         self.unwatch();
-        Ok(CallReply::Done)
+        Ok(RedisReply::Done)
     }
 
     pub(super) fn unwatch(&mut self) {
         (self.watched, self.watched_bytes) = (Vec::new(), 0);
-        self.failed_watches = FailedWatches::None;
+        self.failed_watches = WatchCommandErrors::None;
     }
 
     /// Aborts the open transaction, if any.
-    pub(super) fn abort(&mut self) {
+    pub(super) fn mark_failed_if_open(&mut self) {
         self.abort_with(EARLIER_ERRORS);
     }
 
@@ -133,22 +133,24 @@ impl MultiState {
     }
 
     /// Counts its memory in the parked budget, and returns the bytes that do not fit there.
-    pub(super) fn park_memory(&mut self) -> usize {
+    pub(super) fn reserve_and_return_shortfall(&mut self) -> usize {
         let bytes = self.memory_bytes();
         if self.parked.try_resize(bytes) { 0 } else { bytes - self.parked.bytes() }
     }
 
     /// Parks it, or else frees its commands.
-    pub(super) fn park_or_abort(&mut self) {
-        if 0 < self.park_memory() {
+    pub(super) fn reserve_memory_or_fail_multi(&mut self) {
+        if 0 < self.reserve_and_return_shortfall() {
             self.abort_with(NO_MEMORY);
         }
     }
 
     pub(super) async fn watch(&mut self, port: &RedisPortState, keys: &[Bytes]) -> Result<(), Failure> {
         self.add_watched(port, keys).await.inspect_err(|_| self.record_failed_watch(keys))?;
-        if self.failed_watches != FailedWatches::None && self.failed_watches == FailedWatches::One(hash_keys(keys)) {
-            self.failed_watches = FailedWatches::None;
+        if self.failed_watches != WatchCommandErrors::None
+            && self.failed_watches == WatchCommandErrors::One(hash_keys(keys))
+        {
+            self.failed_watches = WatchCommandErrors::None;
         }
         Ok(())
     }
@@ -170,21 +172,21 @@ impl MultiState {
                 ));
             }
             let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-            let watched = port.node.watch_key(key, deadline).await;
-            self.watched.push(watched.map_err(|error| port.error_reply(&error, Some(slot), false))?);
+            let watched = port.node.read_unchanged_condition(key, deadline).await;
+            self.watched.push(watched.map_err(|error| port.request_error_to_redis_error(&error, Some(slot), false))?);
             self.watched_bytes += key_bytes;
         }
         Ok(())
     }
 
     pub(super) fn record_failed_watch(&mut self, keys: &[Bytes]) {
-        let this = FailedWatches::One(hash_keys(keys));
-        let is_only = [FailedWatches::None, this].contains(&self.failed_watches);
-        self.failed_watches = if is_only { this } else { FailedWatches::Several };
+        let this = WatchCommandErrors::One(hash_keys(keys));
+        let is_only = [WatchCommandErrors::None, this].contains(&self.failed_watches);
+        self.failed_watches = if is_only { this } else { WatchCommandErrors::Several };
     }
 
     /// Queues a command of the open transaction: its call, or else its words for the connection to answer.
-    pub(super) fn enqueue(&mut self, call: Option<RedisCall>, args: &[Bytes]) -> Result<(), Failure> {
+    pub(super) fn enqueue(&mut self, call: Option<RedisOpcodeAndArgs>, args: &[Bytes]) -> Result<(), Failure> {
         let calls_bytes_max = self.calls_bytes_max();
         let queue = self.queue.as_mut().ok_or("there is no transaction")?;
         if queue.aborted.is_some() {
@@ -192,7 +194,7 @@ impl MultiState {
         }
         let place = queue.calls.len() + queue.deferred.len();
         let own_bytes = || args.iter().map(Bytes::len).sum();
-        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisCall::encoded_bytes);
+        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisOpcodeAndArgs::encoded_bytes);
         if place == limits::BATCH_CALLS_MAX || calls_bytes_max < queue.entry_bytes {
             return Err(TOO_LONG.into());
         }
@@ -214,10 +216,10 @@ impl MultiState {
         &mut self,
         port: &RedisPortState,
         node: &Node,
-    ) -> Result<Option<(Vec<CallReply>, DeferredCommands)>, Failure> {
+    ) -> Result<Option<(Vec<RedisReply>, CommandsDeferredAfterExec)>, Failure> {
         let MultiQueue { mut calls, functions, deferred, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
-        let is_unguarded = self.failed_watches != FailedWatches::None;
+        let is_unguarded = self.failed_watches != WatchCommandErrors::None;
         let calls_bytes_max = self.calls_bytes_max();
         let watched = std::mem::take(&mut self.watched);
         self.unwatch();
@@ -229,12 +231,12 @@ impl MultiState {
         }
         if !functions.is_empty() {
             port.sync_libraries().await?;
-            reload_functions(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
+            reparse_queued_fcalls(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
                 Failure::new(FailureKind::Discarded, format!("Transaction discarded because of: {why}"))
             })?;
         }
         let keys = watched.iter().map(|watched| watched.key.as_bytes());
-        let slots = keys.chain(calls.iter().flat_map(RedisCall::keys)).map(Slot::for_key_bytes);
+        let slots = keys.chain(calls.iter().flat_map(RedisOpcodeAndArgs::keys)).map(Slot::for_key_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.allows_cross_slot() {
             return Err(CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI"));
@@ -243,19 +245,19 @@ impl MultiState {
         match node.exec_transaction(watched, calls, deadline).await {
             Ok(Some(outputs)) => limit::find_abort_error(&outputs).map_or(Ok(Some((outputs, deferred))), Err),
             Ok(None) => Ok(None),
-            Err(error) => Err(port.error_reply(&error, slots.first().copied(), true)),
+            Err(error) => Err(port.request_error_to_redis_error(&error, slots.first().copied(), true)),
         }
     }
 }
 
 /// Replaces the code of queued `FCALL`s by the current one.
-fn reload_functions(
+fn reparse_queued_fcalls(
     node: &Node,
-    calls: &mut [RedisCall],
+    calls: &mut [RedisOpcodeAndArgs],
     functions: Vec<(usize, Vec<Bytes>)>,
     calls_bytes_max: usize,
 ) -> Result<(), Failure> {
-    let mut bytes: usize = calls.iter().map(RedisCall::encoded_bytes).sum();
+    let mut bytes: usize = calls.iter().map(RedisOpcodeAndArgs::encoded_bytes).sum();
     for (index, head) in functions {
         let call = node.parse_call(&head[0], [&head[1..], &calls[index].args[1..]].concat())?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();

@@ -35,7 +35,7 @@ const LINGER_READS_MAX: u64 = 100;
 
 /// A client's socket and buffers.
 #[derive(Debug)]
-pub(super) struct RedisSocket<S> {
+pub(super) struct BufferedRedisConnection<S> {
     stream: S,
     pub(super) client: Arc<RedisClientInfo>,
     input: BytesMut,
@@ -56,7 +56,7 @@ pub(super) struct ParsedPipeline {
     pub(super) error: Option<RespProtocolError>,
 }
 
-impl<S: AsyncRead + Unpin> RedisSocket<S> {
+impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     pub(super) fn new(stream: S, client: Arc<RedisClientInfo>, memory: ConnectionMemory) -> Self {
         Self {
             stream,
@@ -85,12 +85,12 @@ impl<S: AsyncRead + Unpin> RedisSocket<S> {
             match parser.parse_next(&mut self.input, needs_login, room_bytes) {
                 Ok(Some(request)) => {
                     if let RespRequest::Command(args) = &request {
-                        self.memory.count_command(args_memory_bytes(args));
+                        self.memory.add_command_bytes(args_memory_bytes(args));
                     }
                     received.requests.push(request);
                 }
                 Ok(None) => {
-                    let needed_bytes = parser.needed_bytes();
+                    let needed_bytes = parser.command_memory_needed();
                     if needed_bytes <= room_bytes || !self.memory.try_reserve_input(needed_bytes) {
                         break;
                     }
@@ -137,8 +137,8 @@ impl<S: AsyncRead + Unpin> RedisSocket<S> {
     }
 
     /// Checks whether the unsent replies are the last of their pipeline, and if so whether it may be resent.
-    pub(super) async fn detect_end_of_pipeline(&mut self, parser: &RespParser) {
-        let may_retry = self.replies.has_retry_codes() && !self.has_written;
+    pub(super) async fn unmask_errors_if_pipeline_ends(&mut self, parser: &RespParser) {
+        let may_retry = self.replies.has_masked_retryable_errors() && !self.has_written;
         if !(may_retry || self.has_written) || !parser.is_idle() || !self.input.is_empty() {
             return;
         }
@@ -150,7 +150,7 @@ impl<S: AsyncRead + Unpin> RedisSocket<S> {
         if matches!(more, Some(Ok(1..))) {
             self.read_at = Instant::now();
         } else if may_retry {
-            self.replies.restore_retry_codes();
+            self.replies.unmask_retryable_errors();
         } else {
             self.has_written = false;
         }
@@ -170,7 +170,7 @@ impl<S: AsyncRead + Unpin> RedisSocket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> RedisSocket<S> {
+impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
     /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
     /// or is disconnected.
     pub(super) async fn send_replies(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
@@ -185,8 +185,8 @@ impl<S: AsyncWrite + Unpin> RedisSocket<S> {
                     () = self.client.wait_for_abort() => return Err(RedisClientDisconnected),
                     () = async { sleep(STALL_CHECK_INTERVAL).await } => 0,
                 };
-                self.memory.record_transfer(bytes, started.elapsed());
-                if self.memory.is_stalling() || WRITE_TIMEOUT <= stalled {
+                self.memory.update_slow_client_allowance(bytes, started.elapsed());
+                if self.memory.is_slow_and_blocking_others() || WRITE_TIMEOUT <= stalled {
                     tracing::debug!(address = %self.client.address(), "reads too slowly");
                     return Err(RedisClientDisconnected);
                 }
@@ -196,7 +196,7 @@ impl<S: AsyncWrite + Unpin> RedisSocket<S> {
                 stalled += STALL_CHECK_INTERVAL;
             }
         }
-        self.memory.try_reserve_replies(kept);
+        self.memory.reserve_replies_or_overdraw(kept);
         self.is_done = self.client.must_close();
         Ok(())
     }
@@ -207,7 +207,7 @@ impl<S: AsyncWrite + Unpin> RedisSocket<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> RedisSocket<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> BufferedRedisConnection<S> {
     /// Ends the connection. With TLS this sends close_notify; without that the client would see it as broken.
     pub(super) async fn close(&mut self) -> Result<(), RedisClientDisconnected> {
         timeout(CLOSE_TIMEOUT, self.stream.shutdown())
@@ -217,7 +217,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RedisSocket<S> {
     }
 
     /// Shuts down the write side, and drains input until the client goes quiet.
-    pub(super) async fn drain_input(&mut self) {
+    pub(super) async fn shutdown_and_discard_input(&mut self) {
         if self.stream.shutdown().await.is_ok() {
             drain_before_close(&mut self.stream, LINGER_READS_MAX).await;
         }

@@ -82,7 +82,11 @@ impl TlsContext {
 
     /// Performs the server handshake if the client starts one. A plaintext connection is returned
     /// as is, so it can be sent an error if TLS is required.
-    pub(crate) async fn accept(&self, stream: TcpStream, port: TlsPortKind) -> io::Result<MaybeTlsStream> {
+    pub(crate) async fn accept_tls_or_plaintext(
+        &self,
+        stream: TcpStream,
+        port: TlsPortKind,
+    ) -> io::Result<MaybeTlsStream> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -116,7 +120,7 @@ impl TlsContext {
     }
 
     /// Reloads the files if they changed and are valid. Returns nothing if unchanged.
-    fn reload(&self) -> Option<Result<(), ConfigError>> {
+    fn reload_if_files_changed(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
         let mut seen = self.0.last_read.lock().unwrap_or_else(PoisonError::into_inner);
         let read = TlsFileContents::read(settings);
@@ -150,7 +154,7 @@ async fn reload_loop(tls: TlsContext) {
         }
         sleep(POLL_INTERVAL).await;
         let looking = tls.clone();
-        match spawn_blocking(move || looking.reload()).await {
+        match spawn_blocking(move || looking.reload_if_files_changed()).await {
             Ok(Some(Ok(()))) => {
                 warned = None;
                 tracing::info!(days = tls.days_left(), "new certificates are in use");

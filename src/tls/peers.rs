@@ -69,7 +69,7 @@ impl PeerListener for PeerTlsListener {
             let (stream, from) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
             let tls = self.tls.clone();
-            let opening = async move { tls.accept(stream, TlsPortKind::Peers).await }.boxed();
+            let opening = async move { tls.accept_tls_or_plaintext(stream, TlsPortKind::Peers).await }.boxed();
             Ok((split_stream(LazyHandshakeStream::Handshaking(opening)), from.to_string()))
         }
         .boxed()

@@ -52,7 +52,7 @@ impl MaybeTlsStream {
 
 impl MaybeTlsReadHalf {
     /// Peeks whether a byte is available. Returns false at end of input.
-    pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
+    pub(crate) fn poll_has_data_before_eof(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let mut byte = [0];
         let mut buffer = ReadBuf::new(&mut byte);
         match self {

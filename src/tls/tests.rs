@@ -19,7 +19,7 @@ fn create_test_ca() -> tempfile::TempDir {
 }
 
 fn run_certs(dir: &Path, words: &[&str]) {
-    certs::run_for_test(dir, words).expect("certificates");
+    certs::create_certificates_from_args(dir, words).expect("certificates");
 }
 
 fn tls_settings(cert: &Path, ca: &Path) -> TlsSettings {
@@ -108,7 +108,7 @@ async fn client_certificates_are_enforced_when_required() {
         let client = client.expect("an endpoint");
         let accept = async {
             let (stream, _) = listener.accept().await.expect("a client");
-            tls.accept(stream, TlsPortKind::Clients).await.is_ok_and(|stream| !stream.is_plaintext())
+            tls.accept_tls_or_plaintext(stream, TlsPortKind::Clients).await.is_ok_and(|stream| !stream.is_plaintext())
         };
         let (accepted, answered) = tokio::join!(accept, client.version());
         assert_eq!(accepted, is_served);
@@ -136,15 +136,15 @@ fn mismatched_tls_files_are_refused_by_name() {
 fn tls_reload_takes_valid_files_and_ignores_broken_ones() {
     let own = create_test_ca();
     let tls = TlsContext::load(node_tls_settings(own.path())).expect("good files");
-    assert!(tls.reload().is_none(), "nothing has changed");
+    assert!(tls.reload_if_files_changed().is_none(), "nothing has changed");
     let before = tls.current();
     fs::write(own.path().join("a.pem"), "half").expect("there is room");
-    assert!(matches!(tls.reload(), Some(Err(_))), "it is said");
-    assert!(tls.reload().is_none(), "once");
+    assert!(matches!(tls.reload_if_files_changed(), Some(Err(_))), "it is said");
+    assert!(tls.reload_if_files_changed().is_none(), "once");
     assert!(Arc::ptr_eq(&before, &tls.current()), "what is broken is not taken");
     // CA rotation: both are trusted in the meantime.
     run_certs(own.path(), &["a", "--new-ca"]);
-    assert!(matches!(tls.reload(), Some(Ok(()))));
+    assert!(matches!(tls.reload_if_files_changed(), Some(Ok(()))));
     assert!(!Arc::ptr_eq(&before, &tls.current()));
     let ca = fs::read_to_string(own.path().join("ca.pem")).expect("it is there");
     assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 2);

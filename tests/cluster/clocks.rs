@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use steadfast_jepsen::FakeWallClock;
+use steadfast_jepsen::LibfaketimeClockControl;
 
 use crate::eventually;
 use crate::harness::{ProcessCluster, STEADY};
@@ -18,7 +18,7 @@ fn a_leader_whose_clock_jumps_ahead_expires_no_key() {
     let cluster = ProcessCluster::start_with_nodes(|root| {
         let nodes = ports.iter().enumerate().map(|(index, port)| {
             let mut node = NodeProcess::new(root, &format!("n{}", index + 1), STEADY);
-            let clock = FakeWallClock::new(node.data.with_extension("clock")).expect("libfaketime");
+            let clock = LibfaketimeClockControl::new(node.data.with_extension("clock")).expect("libfaketime");
             node.environment.extend(clock.env_vars());
             node.environment.push(("STEADFAST_REDIS", port.to_string().into()));
             clocks.push(clock);
@@ -26,7 +26,7 @@ fn a_leader_whose_clock_jumps_ahead_expires_no_key() {
         });
         nodes.collect()
     });
-    clocks.iter_mut().zip(&cluster.nodes).for_each(|(clock, node)| clock.register_process(node.pid()));
+    clocks.iter_mut().zip(&cluster.nodes).for_each(|(clock, node)| clock.track_pid_for_shm_cleanup(node.pid()));
     let cluster = cluster.into_bootstrapped(1);
     let leader = cluster.wait_for_leader();
     let mut redis = RedisTextClient::connect(ports[leader].port());

@@ -16,7 +16,8 @@ use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
 use crate::machine::ProcessUsage;
 use crate::servers::{
-    BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncLatency, start_server_group,
+    BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncProbePercentiles,
+    start_server_group,
 };
 use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
@@ -72,7 +73,7 @@ pub(crate) struct BenchCompareFlags {
     time: Duration,
 
     /// Number of keys
-    #[arg(long, value_name = "COUNT", default_value = "10,000", value_parser = crate::keys::parse_count)]
+    #[arg(long, value_name = "COUNT", default_value = "10,000", value_parser = crate::keys::parse_key_count)]
     keys: u64,
 
     /// Value size in bytes
@@ -88,7 +89,7 @@ pub(crate) struct BenchCompareFlags {
 pub(crate) struct ComparisonReport {
     pub(crate) version: &'static str,
     pub(crate) interrupted: bool,
-    pub(crate) disk: DiskSyncLatency,
+    pub(crate) disk: DiskSyncProbePercentiles,
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
     pub(crate) seconds_each: f64,
@@ -127,7 +128,7 @@ pub(crate) struct BenchRoundMeasurement {
 
 /// The running servers and their measurements.
 #[derive(Debug)]
-struct ComparisonRun<'a> {
+struct BenchComparisonSession<'a> {
     flags: BenchCompareFlags,
     cases: Vec<BenchmarkCase>,
     rows: Vec<ComparisonRow>,
@@ -143,11 +144,11 @@ impl BenchCompareFlags {
         let site = BenchScratchSpace::new(&self.dir, stop)?;
         let disk = site.measure_disk_sync()?;
         let (rows, fleets) = (Vec::new(), Vec::new());
-        let mut contest = ComparisonRun { flags: self, cases, rows, fleets, site };
+        let mut contest = BenchComparisonSession { flags: self, cases, rows, fleets, site };
         contest.start_and_prefill(&specs, &mut say)?;
         let cases = contest.cases.clone();
         for round in 0..contest.flags.rounds {
-            cases.iter().try_for_each(|case| contest.measure_on_all_servers(round, case, &mut say))?;
+            cases.iter().try_for_each(|case| contest.run_case_on_each_system(round, case, &mut say))?;
         }
         contest.rows.retain(|row| !row.rounds.is_empty());
         if contest.rows.is_empty() {
@@ -167,7 +168,7 @@ impl BenchCompareFlags {
     /// Returns the servers to start, ours first, and the cases to measure.
     fn select_servers_and_cases(&self) -> Result<(Vec<BenchServerSpec>, Vec<BenchmarkCase>), BenchError> {
         let mut specs: Vec<BenchServerSpec> =
-            self.with.iter().cloned().flat_map(BenchServerSpec::expand_variants).collect();
+            self.with.iter().cloned().flat_map(BenchServerSpec::with_standalone_redis_variant).collect();
         if specs.iter().all(|spec| spec.kind != BenchedSystemKind::Steadfast) {
             specs.insert(0, "steadfast".parse().expect("a good name"));
         }
@@ -205,7 +206,7 @@ impl BenchCompareFlags {
     }
 }
 
-impl ComparisonRun<'_> {
+impl BenchComparisonSession<'_> {
     /// Starts all servers, writes all keys once, and makes a row for each load of each.
     fn start_and_prefill(&mut self, specs: &[BenchServerSpec], say: &mut impl FnMut(&str)) -> Result<(), BenchError> {
         for spec in specs {
@@ -235,7 +236,7 @@ impl ComparisonRun<'_> {
     }
 
     /// Measures one case on each server that supports it, unless interrupted.
-    fn measure_on_all_servers(
+    fn run_case_on_each_system(
         &mut self,
         round: u32,
         case: &BenchmarkCase,
@@ -340,7 +341,7 @@ impl ComparisonRow {
     }
 
     /// Returns the per-round ratio to `other`: the median, and the range for rates.
-    fn format_ratio(&self, other: &Self, width: usize) -> String {
+    fn format_ratios_row(&self, other: &Self, width: usize) -> String {
         let quotients = |value: fn(&BenchRoundMeasurement) -> f64| -> Vec<f64> {
             let pairs = self.rounds.iter().zip(&other.rounds);
             pairs.map(|(own, theirs)| value(own) / value(theirs).max(1e-9)).collect()
@@ -400,7 +401,7 @@ impl ComparisonReport {
             let base = first.filter(|first| first.load == row.load);
             text += &row.to_text(width);
             match base {
-                Some(base) => text += &base.format_ratio(row, width),
+                Some(base) => text += &base.format_ratios_row(row, width),
                 None => first = Some(row),
             }
         }
@@ -461,7 +462,7 @@ mod tests {
         ComparisonReport {
             version: "0.0.0",
             interrupted: false,
-            disk: DiskSyncLatency { sync_p50_us: 84.0, sync_p99_us: 300.0 },
+            disk: DiskSyncProbePercentiles { sync_p50_us: 84.0, sync_p99_us: 300.0 },
             keys: 10_000,
             value_bytes: 256,
             seconds_each: 4.0,

@@ -75,7 +75,7 @@ impl LoadClient {
         asked.chain(&self.awaiting_replicas).filter(|due| measured <= **due).count() as u64
     }
 
-    pub(super) fn begin_batch(&mut self, now: Nanos) {
+    pub(super) fn reset_for_new_batch(&mut self, now: Nanos) {
         self.out.clear();
         self.pending.clear();
         self.awaiting_replicas.clear();
@@ -84,7 +84,7 @@ impl LoadClient {
     }
 
     /// Chooses the connection to a server. Returns whether it was used before.
-    pub(super) fn select_connection(&mut self, server: usize, registry: &Registry) -> io::Result<bool> {
+    pub(super) fn select_conn_and_check_reused(&mut self, server: usize, registry: &Registry) -> io::Result<bool> {
         self.current = self.connections.iter().position(|link| link.server == server).unwrap_or_default();
         let link = &mut self.connections[self.current];
         link.ensure_connected(registry)?;

@@ -22,9 +22,9 @@ use rand::rngs::SmallRng;
 use crate::clock::{self, MILLISECOND, Nanos, SECOND};
 use crate::error::BenchError;
 use crate::keys::{KeyGenerator, SequentialKeys, ZipfSampler};
-use crate::machine::{self, CpuTimes};
+use crate::machine::{self, MachineBusyIdleCpuTimes};
 use crate::tally::LoadTally;
-use crate::target::LoadTarget;
+use crate::target::LoadEndpointsAndLeaders;
 use crate::units::{self, format_with_commas};
 use crate::wire::{LoadProtocol, LoadRequestCodec, LoadRequestOptions};
 
@@ -126,7 +126,7 @@ impl LoadSpec {
     pub(crate) fn prefill(
         &self,
         range: Range<u64>,
-        target: &LoadTarget,
+        target: &LoadEndpointsAndLeaders,
         stop: &AtomicBool,
     ) -> Result<LoadResult, BenchError> {
         let count = range.end - range.start;
@@ -160,7 +160,7 @@ impl LoadSpec {
     /// Runs the load on `target` until it ends or `stop` is set. `watch` receives each sample.
     pub(crate) fn run(
         &self,
-        target: &LoadTarget,
+        target: &LoadEndpointsAndLeaders,
         stop: &AtomicBool,
         mut watch: impl FnMut(&TimeSeriesPoint),
     ) -> Result<LoadResult, BenchError> {
@@ -184,14 +184,14 @@ impl LoadSpec {
             let what = format!("{} clients cannot connect: {error}", self.connections);
             BenchError::unexpected(what, "try fewer --connections, or allow more files: ulimit -n")
         })?;
-        let (machine, cpu) = (CpuTimes::now(), clock::process_cpu_time());
+        let (machine, cpu) = (MachineBusyIdleCpuTimes::now(), clock::process_cpu_time());
         let mut gathering = LoadTimeSeriesSampler::new(&gathered, pace.measure_from, plan.tick);
         let ended = thread::scope(|scope| {
             let (end, ends) = mpsc::channel();
             for worker in workers {
                 let end = end.clone();
                 // The receiver is this function, which outlives the thread.
-                scope.spawn(move || drop(end.send(worker.run())));
+                scope.spawn(move || drop(end.send(worker.run_and_return_cpu_time())));
             }
             drop(end);
             let mut ended = Vec::new();
@@ -201,7 +201,7 @@ impl LoadSpec {
                     Ok(cpu) => ended.push(cpu),
                     Err(RecvTimeoutError::Disconnected) => return ended,
                     Err(RecvTimeoutError::Timeout) => {
-                        gathering.sample(target, &self.options, &mut watch);
+                        gathering.sample_and_refresh_leaders(target, &self.options, &mut watch);
                     }
                 }
             }
@@ -308,7 +308,12 @@ impl<'a> LoadTimeSeriesSampler<'a> {
     }
 
     /// Adds a point for the last interval, and refreshes the routing.
-    fn sample(&mut self, target: &LoadTarget, shape: &LoadRequestOptions, watch: &mut impl FnMut(&TimeSeriesPoint)) {
+    fn sample_and_refresh_leaders(
+        &mut self,
+        target: &LoadEndpointsAndLeaders,
+        shape: &LoadRequestOptions,
+        watch: &mut impl FnMut(&TimeSeriesPoint),
+    ) {
         let now = clock::now();
         let whole_ticks = (now - self.measure_from - self.tick / 2) / self.tick * self.tick;
         let point = self.take_point(whole_ticks);
@@ -372,7 +377,7 @@ mod tests {
     }
 
     /// The server ends with the test's process.
-    fn spawn_mock_redis(quirk: MockServerFault) -> (LoadTarget, MockRedisStore) {
+    fn spawn_mock_redis(quirk: MockServerFault) -> (LoadEndpointsAndLeaders, MockRedisStore) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("it has one");
         let store = MockRedisStore::default();
@@ -385,7 +390,8 @@ mod tests {
         });
         let endpoint = ServerEndpoint { name: address.to_string(), address, tls: None };
         (
-            LoadTarget::with_routing(vec![endpoint], LoadRoutingMode::Any, &default_options()).expect("no questions"),
+            LoadEndpointsAndLeaders::with_routing(vec![endpoint], LoadRoutingMode::Any, &default_options())
+                .expect("no questions"),
             store,
         )
     }
@@ -475,12 +481,12 @@ mod tests {
     }
 
     #[track_caller]
-    fn run_load(load: &LoadSpec, target: &LoadTarget) -> LoadResult {
+    fn run_load(load: &LoadSpec, target: &LoadEndpointsAndLeaders) -> LoadResult {
         load.run(target, &AtomicBool::new(false), |_| {}).expect("it runs")
     }
 
     #[track_caller]
-    fn prefill_target(target: &LoadTarget) -> LoadResult {
+    fn prefill_target(target: &LoadEndpointsAndLeaders) -> LoadResult {
         default_load().prefill(0..500, target, &AtomicBool::new(false)).expect("all are written")
     }
 

@@ -18,7 +18,7 @@ use super::pace::{LoadPacingSchedule, SocketPoller, TIMER_TOKEN};
 use crate::clock::{self, MILLISECOND, Nanos};
 use crate::keys::KeyGenerator;
 use crate::tally::LoadTally;
-use crate::target::LoadTarget;
+use crate::target::LoadEndpointsAndLeaders;
 use crate::units;
 use crate::wire::{
     ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
@@ -30,7 +30,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LoadWorkerConfig<'a> {
-    pub(super) target: &'a LoadTarget,
+    pub(super) target: &'a LoadEndpointsAndLeaders,
     /// One for each server.
     pub(super) codecs: &'a [LoadRequestCodec],
     pub(super) pipeline_depth: usize,
@@ -88,13 +88,13 @@ impl<'a> LoadWorker<'a> {
     }
 
     /// Returns the processor time that it took.
-    pub(super) fn run(mut self) -> io::Result<Nanos> {
+    pub(super) fn run_and_return_cpu_time(mut self) -> io::Result<Nanos> {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         let mut next_tick = self.next_tick_after(clock::now());
         loop {
             let now = clock::now();
             if next_tick <= now {
-                self.run_housekeeping(now);
+                self.time_out_and_publish_tally(now);
                 next_tick = self.next_tick_after(now);
             }
             self.start_idle_clients(now);
@@ -126,11 +126,11 @@ impl<'a> LoadWorker<'a> {
         (now - phase) / tick * tick + tick + phase
     }
 
-    fn run_housekeeping(&mut self, now: Nanos) {
+    fn time_out_and_publish_tally(&mut self, now: Nanos) {
         for id in 0..self.clients.len() {
             let client = &self.clients[id];
             if !client.is_idle() && client.batch_started + self.config.timeout <= now {
-                self.fail_pending(id, &self.timeout_failure(), now);
+                self.fail_batch_and_back_off(id, &self.timeout_failure(), now);
             }
         }
         self.publish_tally();
@@ -171,11 +171,11 @@ impl<'a> LoadWorker<'a> {
 
     /// Returns whether there was anything to send.
     fn send_next_batch(&mut self, id: usize, now: Nanos) -> bool {
-        self.clients[id].begin_batch(now);
+        self.clients[id].reset_for_new_batch(now);
         match self.encode_next_batch(id, now).and_then(|is_any| self.clients[id].flush_requests().map(|()| is_any)) {
             Ok(is_any) => is_any,
             Err(error) => {
-                self.fail_pending(id, &connection_failure(&error), now);
+                self.fail_batch_and_back_off(id, &connection_failure(&error), now);
                 true
             }
         }
@@ -199,7 +199,7 @@ impl<'a> LoadWorker<'a> {
             if server.is_none() {
                 // Noted first, so that it is counted if there is no connection.
                 client.pending.push_back((asked, due));
-                if !client.select_connection(to, self.poller.registry())? && !wire.greeting.is_empty() {
+                if !client.select_conn_and_check_reused(to, self.poller.registry())? && !wire.greeting.is_empty() {
                     client.out.extend_from_slice(&wire.greeting);
                     client.pending.push_front((ExpectedLoadResponseKind::Greeting, due));
                 }
@@ -231,7 +231,7 @@ impl<'a> LoadWorker<'a> {
                 client.close_connection(link);
             }
         } else if let Err(error) = client.flush_requests() {
-            self.fail_pending(id, &connection_failure(&error), clock::now());
+            self.fail_batch_and_back_off(id, &connection_failure(&error), clock::now());
         } else if event.is_readable() || is_closed {
             self.read_responses(id, is_closed);
         }
@@ -253,7 +253,7 @@ impl<'a> LoadWorker<'a> {
                     let fresh = self.clients[id].decrypt(&buffer[..length], &mut plain);
                     let done = fresh
                         .map_err(|error| connection_failure(&error))
-                        .and_then(|fresh| self.check_responses(id, fresh, is_last, now));
+                        .and_then(|fresh| self.tally_responses_is_batch_done(id, fresh, is_last, now));
                     done.map(|is_done| (is_done, is_last || !is_all(length)))
                 }
                 Err(error) => Err(connection_failure(&error)),
@@ -268,7 +268,7 @@ impl<'a> LoadWorker<'a> {
                     break;
                 }
                 Err(wrong) => {
-                    self.fail_pending(id, &wrong, now);
+                    self.fail_batch_and_back_off(id, &wrong, now);
                     break;
                 }
             }
@@ -278,7 +278,7 @@ impl<'a> LoadWorker<'a> {
 
     /// Parses the received responses. Returns whether the batch is complete. `is_last`: the server
     /// closed the connection after them.
-    fn check_responses(
+    fn tally_responses_is_batch_done(
         &mut self,
         id: usize,
         fresh: &[u8],
@@ -328,13 +328,13 @@ impl<'a> LoadWorker<'a> {
     }
 
     /// Counts a client's pending requests as failed, and backs off.
-    fn fail_pending(&mut self, id: usize, wrong: &LoadRequestFailure, now: Nanos) {
+    fn fail_batch_and_back_off(&mut self, id: usize, wrong: &LoadRequestFailure, now: Nanos) {
         let client = &mut self.clients[id];
         // What went wrong behind the last answer is one failure, too.
         let lost = client.pending_count_since(self.schedule.measure_from).max(u64::from(client.is_idle()));
         self.tally.record_failures(wrong, lost);
         client.close_connection(client.current);
-        client.begin_batch(now);
+        client.reset_for_new_batch(now);
         self.backing_off.push_back((now + RECONNECT_BACKOFF, id));
     }
 }

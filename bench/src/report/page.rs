@@ -2,7 +2,7 @@
 
 use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
-use super::{LatencySummary, LoadReport};
+use super::{LoadReport, ThroughputAndLatencySummary};
 use crate::load::TimeSeriesPoint;
 use crate::units::{self, format_with_commas};
 
@@ -20,8 +20,8 @@ pub(crate) fn render_html_page(report: &LoadReport) -> String {
     let asked = escape_html(&report.load.to_text()).replace('\n', "<br>");
     let facts = [
         (format_with_commas(units::round_to_u64(report.all.per_second)), "requests/s"),
-        (format_quantile(&report.all, 0.5), "p50"),
-        (format_quantile(&report.all, 0.99), "p99"),
+        (format_latency_at_quantile(&report.all, 0.5), "p50"),
+        (format_latency_at_quantile(&report.all, 0.99), "p99"),
         (format_with_commas(report.failed_count()), "failed"),
     ];
     let facts = facts.map(|(number, name)| {
@@ -42,7 +42,7 @@ pub(crate) fn render_html_page(report: &LoadReport) -> String {
     html::render_page("steadfast bench", STYLE, &body)
 }
 
-fn format_quantile(latencies: &LatencySummary, wanted: f64) -> String {
+fn format_latency_at_quantile(latencies: &ThroughputAndLatencySummary, wanted: f64) -> String {
     let found = latencies.quantiles.iter().find(|it| it.quantile.total_cmp(&wanted).is_eq());
     found.map_or_else(String::new, |it| units::format_latency(units::round_to_u64(it.us * 1e3)))
 }
@@ -96,7 +96,7 @@ fn render_percentile_plot(report: &LoadReport) -> String {
 fn render_latency_plot(title: &str, x: PlotAxis, lines: &[PlotSeries]) -> String {
     let us = lines.iter().flat_map(|it| &it.1).map(|(_, us)| *us).filter(|us| 0.0 < *us);
     let max = us.clone().fold(1.0, f64::max);
-    let mut plot = Plot::new(x, PlotAxis::latency(us.fold(max, f64::min), max), PLOT_HEIGHT);
+    let mut plot = Plot::new(x, PlotAxis::log_latency_axis(us.fold(max, f64::min), max), PLOT_HEIGHT);
     for (name, points) in lines {
         plot.draw_line(name, points.iter().copied().map(Some));
     }

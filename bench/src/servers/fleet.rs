@@ -6,7 +6,7 @@ use super::spec::BenchedSystemKind;
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
 use crate::machine::ProcessUsage;
-use crate::target::{LoadRoutingMode, LoadTarget, ServerEndpoint};
+use crate::target::{LoadEndpointsAndLeaders, LoadRoutingMode, ServerEndpoint};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 /// The processes of one system under test. Dropping it kills them.
@@ -15,11 +15,11 @@ pub(crate) struct BenchServerFleet {
     pub(crate) name: String,
     pub(crate) kind: BenchedSystemKind,
     pub(super) servers: Vec<BenchServerProcess>,
-    pub(super) listeners: Vec<FleetListener>,
+    pub(super) listeners: Vec<FleetProtocolEndpoints>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct FleetListener {
+pub(super) struct FleetProtocolEndpoints {
     pub(super) protocol: LoadProtocol,
     /// The routing that clients of this listener use. `None`: any.
     pub(super) route: Option<LoadRoutingMode>,
@@ -33,8 +33,8 @@ impl BenchServerFleet {
         protocols: &[LoadProtocol],
         route: LoadRoutingMode,
         shape: &LoadRequestOptions,
-    ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
-        let fits = |listener: &&FleetListener| {
+    ) -> Result<(LoadEndpointsAndLeaders, LoadRequestOptions), BenchError> {
+        let fits = |listener: &&FleetProtocolEndpoints| {
             protocols.contains(&listener.protocol) && listener.route.is_none_or(|only| only == route)
         };
         let listener =
@@ -47,7 +47,7 @@ impl BenchServerFleet {
         let route = if leads { LoadRoutingMode::Leader } else { LoadRoutingMode::Any };
         let replicas = u32::from(self.kind == BenchedSystemKind::Redis);
         let shape = LoadRequestOptions { protocol: listener.protocol, replicas, ..shape.clone() };
-        Ok((LoadTarget::with_routing(listener.endpoints.clone(), route, &shape)?, shape))
+        Ok((LoadEndpointsAndLeaders::with_routing(listener.endpoints.clone(), route, &shape)?, shape))
     }
 
     pub(crate) fn server_count(&self) -> usize {
@@ -76,7 +76,7 @@ impl BenchServerFleet {
     }
 
     /// Restarts the last node gracefully and returns how long it took to be ready.
-    pub(crate) fn restart_one_server(&mut self, site: &BenchScratchSpace<'_>) -> Result<Nanos, BenchError> {
+    pub(crate) fn measure_server_restart_time(&mut self, site: &BenchScratchSpace<'_>) -> Result<Nanos, BenchError> {
         let endpoint = self.listeners.first().and_then(|listener| listener.endpoints.last());
         let last = self.servers.last_mut().zip(endpoint).filter(|_| self.kind == BenchedSystemKind::Steadfast);
         let (server, endpoint) =
@@ -84,7 +84,7 @@ impl BenchServerFleet {
         server.process.terminate();
         server.process.wait();
         let began = clock::now();
-        server.restart()?;
+        server.spawn()?;
         site.wait_until(std::slice::from_mut(server), "the node should be ready", || {
             endpoint.http_request("/readyz", None, "").map(drop)
         })?;

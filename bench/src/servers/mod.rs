@@ -8,6 +8,6 @@ mod start;
 
 pub(crate) use fleet::BenchServerFleet;
 pub(crate) use process::exec_tied_to_parent;
-pub(crate) use site::{BenchScratchSpace, DiskSyncLatency};
+pub(crate) use site::{BenchScratchSpace, DiskSyncProbePercentiles};
 pub(crate) use spec::{BenchServerSpec, BenchedSystemKind};
 pub(crate) use start::start_server_group;

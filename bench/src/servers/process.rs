@@ -25,11 +25,11 @@ impl BenchServerProcess {
     pub(super) fn start(name: String, command: Command, folder: &Path) -> Result<Self, BenchError> {
         let mut server = Self { name, command, process: ServerProcess::new(folder.join("log")) };
         fs::create_dir_all(folder).map_err(|error| server.start_error(&error))?;
-        server.restart()?;
+        server.spawn()?;
         Ok(server)
     }
 
-    pub(super) fn restart(&mut self) -> Result<(), BenchError> {
+    pub(super) fn spawn(&mut self) -> Result<(), BenchError> {
         self.process.start(&mut self.command).map_err(|error| self.start_error(&error))
     }
 
@@ -38,7 +38,7 @@ impl BenchServerProcess {
     }
 
     /// Returns an error if it has exited by itself.
-    pub(super) fn reap(&mut self) -> Option<BenchError> {
+    pub(super) fn error_if_exited(&mut self) -> Option<BenchError> {
         let (status, tail) = (self.process.reap()?, self.process.log_tail());
         let what = format!("{} has exited ({status}). Its last output:\n{}", self.name, tail.trim_end());
         Some(BenchError::unexpected(what, "check that it runs on its own, then try again"))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use steadfast_cli::launch::{ReadinessError, ScratchDir, block_until_ready};
+use steadfast_cli::launch::{ScratchDir, ServerStartupWaitError, block_until_ready};
 
 use super::process::{BenchServerProcess, self_subcommand};
 use crate::clock;
@@ -26,7 +26,7 @@ pub(crate) struct BenchScratchSpace<'a> {
 
 /// How long the disk takes.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
-pub(crate) struct DiskSyncLatency {
+pub(crate) struct DiskSyncProbePercentiles {
     pub(crate) sync_p50_us: f64,
     pub(crate) sync_p99_us: f64,
 }
@@ -34,10 +34,11 @@ pub(crate) struct DiskSyncLatency {
 impl<'a> BenchScratchSpace<'a> {
     /// Makes a directory in `parent`, which must be on a disk.
     pub(crate) fn new(parent: &Path, stop: &'a AtomicBool) -> Result<Self, BenchError> {
-        let scratch = ScratchDir::create(self_subcommand("scratch").arg(parent)).map_err(|error| {
-            let what = format!("cannot create a directory in {}: {error}", parent.display());
-            BenchError::usage(what, "choose a writable one with --dir DIR")
-        })?;
+        let scratch =
+            ScratchDir::create_via_cleanup_process(self_subcommand("scratch").arg(parent)).map_err(|error| {
+                let what = format!("cannot create a directory in {}: {error}", parent.display());
+                BenchError::usage(what, "choose a writable one with --dir DIR")
+            })?;
         let kind = rustix::fs::statfs(scratch.path()).map(|it| it.f_type);
         if kind.is_ok_and(|kind| IN_MEMORY_FS_TYPES.contains(&kind)) {
             let what = format!("{} is in memory, so no write would wait for a disk", parent.display());
@@ -47,7 +48,7 @@ impl<'a> BenchScratchSpace<'a> {
     }
 
     /// Measures how long the disk takes for a sync of 4 KiB in a file that is there already, as a log does it.
-    pub(crate) fn measure_disk_sync(&self) -> Result<DiskSyncLatency, BenchError> {
+    pub(crate) fn measure_disk_sync(&self) -> Result<DiskSyncProbePercentiles, BenchError> {
         const BLOCK_BYTES: usize = 4096;
         const BLOCKS: u64 = 1_000;
         let path = self.scratch.path().join("probe");
@@ -72,7 +73,7 @@ impl<'a> BenchScratchSpace<'a> {
             BenchError::unexpected(what, "choose a directory on another disk with --dir DIR")
         })?;
         let us = |quantile| times.value_at_quantile(quantile) as f64 / 1e3;
-        Ok(DiskSyncLatency { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
+        Ok(DiskSyncProbePercentiles { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
     }
 
     pub(super) fn server_dir(&self, name: &str) -> PathBuf {
@@ -90,10 +91,10 @@ impl<'a> BenchScratchSpace<'a> {
         let probe = || if self.stop.load(Ordering::Relaxed) { Ok(()) } else { probe() };
         match block_until_ready(&processes, STARTUP_TIMEOUT, probe) {
             Ok(()) => self.check_interrupted(),
-            Err(ReadinessError::Exited) => {
-                Err(servers.iter_mut().find_map(BenchServerProcess::reap).expect("one has exited"))
+            Err(ServerStartupWaitError::Exited) => {
+                Err(servers.iter_mut().find_map(BenchServerProcess::error_if_exited).expect("one has exited"))
             }
-            Err(ReadinessError::TimedOut(missing)) => Err(BenchError::unavailable(
+            Err(ServerStartupWaitError::TimedOut(missing)) => Err(BenchError::unavailable(
                 format!("{what}, but not within {} s: {missing}", STARTUP_TIMEOUT.as_secs()),
                 "check whether the machine is busy, then try again",
             )),

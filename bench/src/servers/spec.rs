@@ -90,7 +90,7 @@ impl BenchedSystemKind {
 
 impl BenchServerSpec {
     /// Redis is measured in two forms: replicated and standalone.
-    pub(crate) fn expand_variants(self) -> Vec<Self> {
+    pub(crate) fn with_standalone_redis_variant(self) -> Vec<Self> {
         if self.kind != BenchedSystemKind::Redis {
             return vec![self];
         }
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!((spec.shards, spec.nodes), (48, 1));
         assert_eq!(spec.settings, [("STEADFAST_SEGMENT_BYTES".to_owned(), "16MiB".to_owned())]);
         let redis: BenchServerSpec = "redis:binary=/opt/redis".parse().expect("good");
-        assert_eq!(redis.expand_variants().len(), 2);
+        assert_eq!(redis.with_standalone_redis_variant().len(), 2);
         for bad in ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"] {
             assert!(bad.parse::<BenchServerSpec>().is_err(), "{bad}");
         }

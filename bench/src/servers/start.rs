@@ -8,7 +8,7 @@ use steadfast_cli::api::routing::Routing;
 use steadfast_cli::command::tool;
 use steadfast_cli::launch::{find_free_port_range, node_start_args};
 
-use super::fleet::{BenchServerFleet, FleetListener};
+use super::fleet::{BenchServerFleet, FleetProtocolEndpoints};
 use super::process::{BenchServerProcess, die_with_parent_command, steadfast_command};
 use super::site::BenchScratchSpace;
 use super::spec::{BenchServerSpec, BenchedSystemKind};
@@ -31,7 +31,7 @@ pub(crate) fn start_server_group(
     Ok(BenchServerFleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
-type StartServersResult = Result<(Vec<BenchServerProcess>, Vec<FleetListener>), BenchError>;
+type StartServersResult = Result<(Vec<BenchServerProcess>, Vec<FleetProtocolEndpoints>), BenchError>;
 
 /// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
 fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
@@ -78,9 +78,9 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     run_cli(&program, &connect, &init)?;
     run_cli(&program, &connect, &["cluster", "wait", "--for", "healthy"])?;
     site.wait_until(&mut servers, "every shard should have its preferred leader", || {
-        check_leaders_balanced(&endpoints[0], spec.shards)
+        check_preferred_leaders_lead(&endpoints[0], spec.shards)
     })?;
-    let listener = |protocol, route, endpoints| FleetListener { protocol, route, endpoints };
+    let listener = |protocol, route, endpoints| FleetProtocolEndpoints { protocol, route, endpoints };
     let listeners = vec![
         listener(LoadProtocol::Http, None, endpoints),
         listener(LoadProtocol::Redis, Some(LoadRoutingMode::Any), resolve(redis)?),
@@ -89,7 +89,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     Ok((servers, listeners))
 }
 
-fn check_leaders_balanced(node: &ServerEndpoint, shards: u32) -> Result<(), String> {
+fn check_preferred_leaders_lead(node: &ServerEndpoint, shards: u32) -> Result<(), String> {
     let routing = node.http_request("/v1/routing", None, "")?;
     let routing: Routing = serde_json::from_slice(&routing).map_err(|error| error.to_string())?;
     let is_settled =
@@ -132,7 +132,7 @@ fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServ
     site.wait_until(&mut servers, "all members of etcd should be healthy", || {
         endpoints.iter().try_for_each(|member| member.http_request("/health", None, "").map(drop))
     })?;
-    Ok((servers, vec![FleetListener { protocol: LoadProtocol::Etcd, route: None, endpoints }]))
+    Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::Etcd, route: None, endpoints }]))
 }
 
 /// With replicas, every server syncs each write before replying; without, nothing is persisted.
@@ -159,7 +159,7 @@ fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u
         let online = state.matches("state=online").count();
         if online == usize::from(replicas) { Ok(()) } else { Err(format!("{online} are")) }
     })?;
-    Ok((servers, vec![FleetListener { protocol: LoadProtocol::Redis, route: None, endpoints }]))
+    Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::Redis, route: None, endpoints }]))
 }
 
 fn start_bare_server(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
@@ -172,7 +172,7 @@ fn start_bare_server(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> St
     site.wait_until(&mut servers, "the bare server should respond", || {
         endpoints[0].http_request("/livez", None, "").map(drop)
     })?;
-    Ok((servers, vec![FleetListener { protocol: LoadProtocol::Http, route: None, endpoints }]))
+    Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::Http, route: None, endpoints }]))
 }
 
 /// Returns addresses with consecutive ports, so that the ports of all nodes are equally far apart.

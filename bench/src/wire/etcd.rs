@@ -4,8 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::{
-    CheckedLoadResponse, EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
-    MalformedResponse, http,
+    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
+    LoadResponseVerdictAndLength, MalformedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
@@ -29,7 +29,7 @@ pub(super) fn base64_key_digits(digits: &KeyDigits) -> [u8; ENCODED_DIGITS_BYTES
 }
 
 /// Returns the templates for a write and a read.
-pub(super) fn request_templates(
+pub(super) fn put_and_get_templates(
     host: &str,
     token: Option<&str>,
     value: &[u8],
@@ -55,7 +55,7 @@ pub(super) fn check_response(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
+) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
     let Some(response) = http::parse_response(bytes)? else { return Ok(None) };
     let body = &*response.body;
     let verdict = if response.status != 200 {
@@ -72,7 +72,7 @@ pub(super) fn check_response(
     } else {
         LoadResponseVerdict::Correct
     };
-    Ok(Some(CheckedLoadResponse {
+    Ok(Some(LoadResponseVerdictAndLength {
         total_bytes: response.total_bytes,
         verdict,
         closes_connection: response.closes_connection,

@@ -9,8 +9,8 @@ use httparse::{ParserConfig, Status};
 use steadfast_cli::api::problem::code;
 
 use super::{
-    CheckedLoadResponse, EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
-    MalformedResponse,
+    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
+    LoadResponseVerdictAndLength, MalformedResponse,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
@@ -46,7 +46,7 @@ pub(crate) fn format_request_head(
 }
 
 /// Returns the templates for a write and a read.
-pub(super) fn request_templates(
+pub(super) fn put_and_get_templates(
     host: &str,
     token: Option<&str>,
     ttl: Option<Duration>,
@@ -67,7 +67,7 @@ pub(super) fn check_response(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
+) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
     let Some(response) = parse_response(bytes)? else { return Ok(None) };
     let verdict = match (response.status, asked) {
         (200 | 201, ExpectedLoadResponseKind::Write) => LoadResponseVerdict::Correct,
@@ -78,7 +78,7 @@ pub(super) fn check_response(
         }
         _ => LoadResponseVerdict::Failed(failure_from_status(&response)),
     };
-    Ok(Some(CheckedLoadResponse {
+    Ok(Some(LoadResponseVerdictAndLength {
         total_bytes: response.total_bytes,
         verdict,
         closes_connection: response.closes_connection,

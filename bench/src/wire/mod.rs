@@ -106,7 +106,7 @@ pub(crate) struct LoadRequestFailure {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CheckedLoadResponse {
+pub(crate) struct LoadResponseVerdictAndLength {
     pub(crate) total_bytes: usize,
     pub(crate) verdict: LoadResponseVerdict,
     pub(crate) closes_connection: bool,
@@ -127,9 +127,9 @@ impl LoadRequestCodec {
         let value = LoadValueTemplate::new(shape.value_bytes, shape.protocol == LoadProtocol::Etcd);
         let token = shape.token.as_deref();
         let (put, get) = match shape.protocol {
-            LoadProtocol::Http => http::request_templates(host, token, shape.ttl, &value.encoded),
-            LoadProtocol::Etcd => etcd::request_templates(host, token, &value.encoded),
-            LoadProtocol::Redis => redis::request_templates(shape.ttl, &value.encoded),
+            LoadProtocol::Http => http::put_and_get_templates(host, token, shape.ttl, &value.encoded),
+            LoadProtocol::Etcd => etcd::put_and_get_templates(host, token, &value.encoded),
+            LoadProtocol::Redis => redis::set_and_get_templates(shape.ttl, &value.encoded),
         };
         let put = shape.command.map_or(put, |words| redis::command_template(words, &value.encoded));
         let speaks_redis = shape.protocol == LoadProtocol::Redis;
@@ -173,8 +173,8 @@ impl LoadRequestCodec {
         &self,
         bytes: &[u8],
         asked: ExpectedLoadResponseKind,
-    ) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
-        let is_value = |body: &[u8], key: &KeyDigits| self.value.matches_key(body, key);
+    ) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
+        let is_value = |body: &[u8], key: &KeyDigits| self.value.is_expected_value_for_key(body, key);
         let response = match self.protocol {
             LoadProtocol::Http => http::check_response(bytes, asked, is_value),
             LoadProtocol::Etcd => etcd::check_response(bytes, asked, is_value),
@@ -212,7 +212,7 @@ impl LoadValueTemplate {
         (head, plain.len())
     }
 
-    fn matches_key(&self, body: &[u8], digits: &KeyDigits) -> bool {
+    fn is_expected_value_for_key(&self, body: &[u8], digits: &KeyDigits) -> bool {
         let (head, length) = self.encoded_prefix(digits);
         body.len() == self.encoded.len() && body[..length] == head[..length] && body[length..] == self.encoded[length..]
     }

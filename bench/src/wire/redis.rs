@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    CheckedLoadResponse, EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure,
-    LoadResponseVerdict, MalformedResponse, http,
+    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict,
+    LoadResponseVerdictAndLength, MalformedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX};
 
@@ -41,7 +41,7 @@ pub(super) fn encode_wait(replicas: u32, timeout: Duration) -> Vec<u8> {
 }
 
 /// Returns the templates for a write and a read.
-pub(super) fn request_templates(
+pub(super) fn set_and_get_templates(
     ttl: Option<Duration>,
     value: &[u8],
 ) -> (EncodedLoadRequestTemplate, EncodedLoadRequestTemplate) {
@@ -83,7 +83,7 @@ pub(super) fn check_reply(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     wire: &LoadRequestCodec,
-) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
+) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
     let replicas = wire.replicas;
     let Some((reply, total_bytes)) = parse_reply(bytes, 0)? else { return Ok(None) };
     let verdict = match (reply, asked) {
@@ -94,7 +94,7 @@ pub(super) fn check_reply(
             LoadResponseVerdict::Correct
         }
         (BorrowedRedisReply::Bulk(Some(value)), ExpectedLoadResponseKind::Read(key))
-            if wire.value.matches_key(value, &key) =>
+            if wire.value.is_expected_value_for_key(value, &key) =>
         {
             LoadResponseVerdict::Correct
         }
@@ -120,7 +120,7 @@ pub(super) fn check_reply(
             LoadResponseVerdict::Failed(LoadRequestFailure::new("an unexpected reply", text))
         }
     };
-    Ok(Some(CheckedLoadResponse { total_bytes, verdict, closes_connection: false }))
+    Ok(Some(LoadResponseVerdictAndLength { total_bytes, verdict, closes_connection: false }))
 }
 
 /// Returns the first reply and its length, or `None` if it is incomplete.

@@ -49,22 +49,22 @@ impl Client {
             consistency.append_query_parameters(&mut target);
         }
         let call = &ApiRequest::new(Method::GET, target);
-        let begin = |endpoint: String| async move { self.open_export_stream(&endpoint, call).await };
+        let begin = |endpoint: String| async move { self.open_response_stream(&endpoint, call).await };
         self.with_failover(None, self.deadline(call), begin).await
     }
 
     /// Sends a call whose answer is read piece by piece.
-    pub(super) async fn open_export_stream(&self, endpoint: &str, call: &ApiRequest) -> Result<Export, ClientError> {
+    pub(super) async fn open_response_stream(&self, endpoint: &str, call: &ApiRequest) -> Result<Export, ClientError> {
         let sending = self.build_http_request(endpoint, call, self.timeout).send();
         let silent = || stalled_export_error(endpoint);
-        let sent = timeout(self.default_timeout(), sending).await.map_err(|_elapsed| silent())?;
+        let sent = timeout(self.export_start_timeout(), sending).await.map_err(|_elapsed| silent())?;
         let response = sent.map_err(|error| ClientError::from_send_error(endpoint, false, &error))?;
         let endpoint = endpoint.to_owned();
         if response.status() == StatusCode::OK {
             return Ok(Export { response, endpoint });
         }
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = timeout(self.default_timeout(), read_limited_body(response)).await;
+        let body = timeout(self.export_start_timeout(), read_limited_body(response)).await;
         let body = body.map_err(|_elapsed| silent())?;
         let broken = |why| ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
         let body = body.map_err(broken)?;
@@ -75,7 +75,7 @@ impl Client {
         })
     }
 
-    fn default_timeout(&self) -> Duration {
+    fn export_start_timeout(&self) -> Duration {
         self.timeout.unwrap_or(EXPORT_CHUNK_TIMEOUT) + RESPONSE_GRACE
     }
 

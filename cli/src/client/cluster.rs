@@ -55,7 +55,8 @@ impl Client {
 
     /// Returns the cache statistics of the node at `endpoint`.
     pub async fn cache(&self, endpoint: &str) -> Result<CacheView, ClientError> {
-        self.read_from_node(endpoint, ApiRequest::get_node_local("/v1/cache").with_default_timeout(VIEW_TIMEOUT)).await
+        self.fetch_json_from_node(endpoint, ApiRequest::get_node_local("/v1/cache").with_default_timeout(VIEW_TIMEOUT))
+            .await
     }
 
     /// Returns the cache statistics of the first node that answers.
@@ -67,7 +68,8 @@ impl Client {
     /// Returns the largest or most used keys of the shards that the node at `endpoint` leads.
     pub async fn top_keys(&self, endpoint: &str, rank: Rank, count: usize) -> Result<TopKeys, ClientError> {
         let target = format!("/v1/cache/keys?by={}&limit={count}", rank.name());
-        self.read_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(TOP_KEYS_TIMEOUT)).await
+        self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(TOP_KEYS_TIMEOUT))
+            .await
     }
 
     /// Transfers leadership of `shard` to node `to`. Any node forwards the request to the leader.
@@ -86,8 +88,11 @@ impl Client {
 
     /// Returns the view of the node at `endpoint`, which need not be one of the client's endpoints.
     pub async fn view(&self, endpoint: &str) -> Result<ClusterView, ClientError> {
-        self.read_from_node(endpoint, ApiRequest::get_node_local("/v1/cluster").with_default_timeout(VIEW_TIMEOUT))
-            .await
+        self.fetch_json_from_node(
+            endpoint,
+            ApiRequest::get_node_local("/v1/cluster").with_default_timeout(VIEW_TIMEOUT),
+        )
+        .await
     }
 
     /// Returns what a node knows of all nodes: the first that answers.
@@ -99,7 +104,7 @@ impl Client {
 
     /// Returns what the node at `endpoint` knows of all shards. Nodes of older versions do not say.
     pub async fn shards(&self, endpoint: &str) -> Result<ShardsView, ClientError> {
-        self.read_from_node(
+        self.fetch_json_from_node(
             endpoint,
             ApiRequest::get_node_local("/v1/cluster/shards").with_default_timeout(VIEW_TIMEOUT),
         )
@@ -123,7 +128,7 @@ impl Client {
     /// Returns the hash of the state of the replica that the node at `endpoint` keeps.
     pub async fn shard_hash(&self, endpoint: &str, shard: u32) -> Result<ShardHash, ClientError> {
         let target = format!("/v1/shards/{shard}/hash");
-        self.read_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(VIEW_TIMEOUT)).await
+        self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(VIEW_TIMEOUT)).await
     }
 
     /// Returns the version of a node.

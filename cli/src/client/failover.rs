@@ -36,7 +36,7 @@ impl Client {
         call: &ApiRequest,
         deadline: Instant,
     ) -> Result<ApiResponse, ClientError> {
-        let send = |endpoint: String| async move { self.send_to(&endpoint, call, deadline).await };
+        let send = |endpoint: String| async move { self.send_following_redirects(&endpoint, call, deadline).await };
         if call.mutates || !call.long_poll_wait.is_zero() {
             self.with_failover(best, deadline, send).await
         } else {
@@ -81,7 +81,7 @@ impl Client {
                 taken => return taken,
             }
         }
-        Err(combine_errors(failed))
+        Err(node_error_or_unreachable(failed))
     }
 
     /// A hedged request: asks the next node when one fails or exceeds the hedging delay. The first
@@ -105,15 +105,15 @@ impl Client {
             match timeout(hedge_delay, asked.next()).await {
                 Ok(Some(Err(error))) if may_fail_over(&error) => failed.push(error),
                 Ok(Some(answered)) => return answered,
-                Ok(None) => return Err(combine_errors(failed)),
+                Ok(None) => return Err(node_error_or_unreachable(failed)),
                 Err(_silent) => match last {
                     Some(endpoint) if self.health.has_responded_since(endpoint, begun) => {
                         is_busy = true;
                     }
                     Some(endpoint) => self.health.mark_unresponsive(endpoint),
                     // An explicit error is more useful than a timeout.
-                    None if failed.iter().any(is_node_error) => {
-                        return Err(combine_errors(failed));
+                    None if failed.iter().any(is_problem_response) => {
+                        return Err(node_error_or_unreachable(failed));
                     }
                     None => {}
                 },
@@ -125,7 +125,7 @@ impl Client {
     async fn find_responsive_node(&self, endpoints: &[String], deadline: Instant) -> Result<String, ClientError> {
         let question = &ApiRequest::get_node_local(READY_PATH);
         let ask = |endpoint: String| async move {
-            match self.send_to(&endpoint, question, deadline).await {
+            match self.send_following_redirects(&endpoint, question, deadline).await {
                 Err(error) if may_fail_over(&error) => Err(error),
                 Ok(_) | Err(_) => Ok(endpoint),
             }
@@ -165,13 +165,13 @@ fn may_fail_over(error: &ClientError) -> bool {
     }
 }
 
-fn is_node_error(error: &ClientError) -> bool {
+fn is_problem_response(error: &ClientError) -> bool {
     matches!(error, ClientError::Problem { .. })
 }
 
 /// Combines the failures of all nodes: an explicit error if there is one, otherwise a list.
-fn combine_errors(mut failed: Vec<ClientError>) -> ClientError {
-    let telling = failed.iter().position(is_node_error);
+fn node_error_or_unreachable(mut failed: Vec<ClientError>) -> ClientError {
+    let telling = failed.iter().position(is_problem_response);
     if let Some(at) = telling.or((failed.len() == 1).then_some(0)) {
         return failed.swap_remove(at);
     }

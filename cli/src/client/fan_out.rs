@@ -36,13 +36,13 @@ pub(super) struct EncodedBatchItem {
 
 /// What requests with such items have in common.
 #[derive(Clone, Debug)]
-pub(super) struct HttpBatchRequestTemplate {
+pub(super) struct BatchUrlAndListField {
     pub(super) target: String,
     /// The name of the list in their bodies.
     pub(super) list_field: &'static str,
 }
 
-impl HttpBatchRequestTemplate {
+impl BatchUrlAndListField {
     fn build_request<'a>(&self, pieces: impl Iterator<Item = &'a EncodedBatchItem>) -> ApiRequest {
         let (mut body, mut reads) = (format!("{{\"{}\":[", self.list_field).into_bytes(), true);
         for (place, piece) in pieces.enumerate() {
@@ -62,7 +62,7 @@ impl Client {
     /// Sends as many requests as these items need. The answer has an item for each, in order.
     pub(super) async fn send_in_batches(
         &self,
-        frame: &HttpBatchRequestTemplate,
+        frame: &BatchUrlAndListField,
         pieces: &[EncodedBatchItem],
     ) -> Result<ManyAnswer, ClientError> {
         let (mut results, mut rest) = (Vec::with_capacity(pieces.len()), pieces);
@@ -72,8 +72,8 @@ impl Client {
                 Ok(response) => results.extend(response.results),
                 Err(error) if results.is_empty() => return Err(error),
                 Err(error) => {
-                    results.extend(now.iter().map(|piece| unanswered_item(&error, piece.is_read_only)));
-                    results.extend(later.iter().map(|_| unsent_item(&error)));
+                    results.extend(now.iter().map(|piece| batch_item_for_failed_request(&error, piece.is_read_only)));
+                    results.extend(later.iter().map(|_| unsent_batch_item_result(&error)));
                     break;
                 }
             }
@@ -88,7 +88,7 @@ impl Client {
     /// Sends items to their leaders concurrently, if this client routes.
     async fn fan_out_to_leaders(
         &self,
-        frame: &HttpBatchRequestTemplate,
+        frame: &BatchUrlAndListField,
         pieces: &[EncodedBatchItem],
     ) -> Result<ManyAnswer, ClientError> {
         let Some(router) = self.router.as_deref().filter(|_| !pieces.is_empty()) else {
@@ -115,14 +115,15 @@ impl Client {
         let responses = join_all(sent).await;
         let parts: Vec<_> = parts.into_values().zip(responses).collect();
         if parts.iter().all(|(_, response)| response.is_err()) {
-            return Err(least_certain_error(parts.into_iter().filter_map(|(_, response)| response.err())));
+            return Err(prefer_unknown_outcome_error(parts.into_iter().filter_map(|(_, response)| response.err())));
         }
         let mut results = BTreeMap::new();
         for (places, response) in parts {
             match response {
                 Ok(response) => results.extend(places.into_iter().zip(response.results)),
                 Err(error) => {
-                    let failed = |place: usize| (place, unanswered_item(&error, pieces[place].is_read_only));
+                    let failed =
+                        |place: usize| (place, batch_item_for_failed_request(&error, pieces[place].is_read_only));
                     results.extend(places.into_iter().map(failed));
                 }
             }
@@ -155,19 +156,19 @@ impl ApiResponse {
 }
 
 /// Returns the error with the least certain outcome.
-fn least_certain_error(errors: impl Iterator<Item = ClientError>) -> ClientError {
+fn prefer_unknown_outcome_error(errors: impl Iterator<Item = ClientError>) -> ClientError {
     let known = |error: &ClientError| error.outcome() == Outcome::NotApplied;
     errors.min_by_key(known).expect("a request has a part")
 }
 
 /// The result of an item that was not sent because an earlier request failed.
-fn unsent_item(error: &ClientError) -> Item {
+fn unsent_batch_item_result(error: &ClientError) -> Item {
     let detail = format!("it was not sent, because an earlier request failed: {error}");
     failed_item(503, ItemOutcome::NotApplied, code::NO_ANSWER, detail, Retry::Safe)
 }
 
 /// The result of an item whose part got no response.
-fn unanswered_item(error: &ClientError, reads: bool) -> Item {
+fn batch_item_for_failed_request(error: &ClientError, reads: bool) -> Item {
     let in_doubt = !reads && error.outcome() == Outcome::Unknown;
     let (status, code, retry) = match (error, in_doubt) {
         (ClientError::Problem { problem, .. }, _) => (problem.status, &*problem.code, problem.retry),

@@ -21,10 +21,10 @@ const AVOID_PERIOD: Duration = Duration::from_secs(5);
 
 /// Recent health of the nodes, shared by a client's clones.
 #[derive(Debug)]
-pub(super) struct EndpointHealth(Mutex<EndpointHealthState>);
+pub(super) struct SharedEndpointHealthTracker(Mutex<HedgeDelayAndEndpointHealth>);
 
 #[derive(Debug)]
-struct EndpointHealthState {
+struct HedgeDelayAndEndpointHealth {
     /// The hedging delay.
     hedge_delay: Duration,
     nodes: BTreeMap<String, EndpointResponsiveness>,
@@ -36,14 +36,14 @@ enum EndpointResponsiveness {
     Unresponsive { until: Instant },
 }
 
-impl Default for EndpointHealth {
+impl Default for SharedEndpointHealthTracker {
     fn default() -> Self {
-        Self(Mutex::new(EndpointHealthState { hedge_delay: HEDGE_DELAY_MIN, nodes: BTreeMap::new() }))
+        Self(Mutex::new(HedgeDelayAndEndpointHealth { hedge_delay: HEDGE_DELAY_MIN, nodes: BTreeMap::new() }))
     }
 }
 
-impl EndpointHealth {
-    fn lock(&self) -> MutexGuard<'_, EndpointHealthState> {
+impl SharedEndpointHealthTracker {
+    fn lock(&self) -> MutexGuard<'_, HedgeDelayAndEndpointHealth> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,6 +1,6 @@
 //! Calls about many keys at once.
 
-use super::fan_out::{EncodedBatchItem, HttpBatchRequestTemplate};
+use super::fan_out::{BatchUrlAndListField, EncodedBatchItem};
 use super::kv::Consistency;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::key::to_key64;
@@ -24,7 +24,7 @@ impl Client {
     pub async fn mget(&self, keys: &[Vec<u8>], consistency: Consistency) -> Result<ManyAnswer, ClientError> {
         let mut target = MGET_PATH.to_owned();
         consistency.append_query_parameters(&mut target);
-        let frame = HttpBatchRequestTemplate { target, list_field: "keys64" };
+        let frame = BatchUrlAndListField { target, list_field: "keys64" };
         let piece = |key: &Vec<u8>| EncodedBatchItem {
             slot: Some(slot::of(key)),
             is_read_only: true,
@@ -32,14 +32,14 @@ impl Client {
         };
         let pieces: Vec<_> = keys.iter().map(piece).collect();
         let mut response = self.send_in_batches(&frame, &pieces).await?;
-        let mut missing = overflowed_read_indexes(&response.results);
+        let mut missing = response_full_item_indexes(&response.results);
         while !missing.is_empty() {
             let again: Vec<_> = missing.iter().map(|place| pieces[*place].clone()).collect();
             let Ok(more) = self.send_in_batches(&frame, &again).await else { break };
             for (place, item) in missing.iter().zip(more.results) {
                 response.results[*place] = item;
             }
-            let still = overflowed_read_indexes(&response.results);
+            let still = response_full_item_indexes(&response.results);
             if still.len() == missing.len() {
                 break;
             }
@@ -52,7 +52,7 @@ impl Client {
     /// order. A routed client sends to the leaders concurrently; if one does not respond, its items
     /// report their outcome. After a failed request no more are sent.
     pub async fn batch(&self, ops: Vec<Op>) -> Result<ManyAnswer, ClientError> {
-        let frame = HttpBatchRequestTemplate { target: BATCH_PATH.to_owned(), list_field: "ops" };
+        let frame = BatchUrlAndListField { target: BATCH_PATH.to_owned(), list_field: "ops" };
         let piece = |op: &Op| EncodedBatchItem {
             slot: op.key().map(|key| slot::of(&key)),
             is_read_only: matches!(op, Op::Get(_)),
@@ -64,7 +64,7 @@ impl Client {
 }
 
 /// Returns the indexes of reads that did not fit in their response.
-fn overflowed_read_indexes(results: &[Item]) -> Vec<usize> {
+fn response_full_item_indexes(results: &[Item]) -> Vec<usize> {
     let full = |item: &Item| item.problem.as_ref().is_some_and(|it| it.code == code::RESPONSE_FULL);
     let places = results.iter().enumerate().filter(|(_, item)| full(item));
     places.map(|(place, _)| place).collect()

@@ -107,7 +107,7 @@ impl Client {
     /// Returns the same as the node at `endpoint` knows it, which need not be one of the client's own.
     pub async fn operations_at(&self, endpoint: &str) -> Result<Vec<Operation>, ClientError> {
         let call = ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT);
-        Ok(self.read_from_node::<Operations>(endpoint, call).await?.operations)
+        Ok(self.fetch_json_from_node::<Operations>(endpoint, call).await?.operations)
     }
 
     /// Returns how far an operation has come.

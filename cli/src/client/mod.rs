@@ -90,7 +90,7 @@ pub struct Client {
     encrypted: bool,
     /// The equivalent curl options.
     curl_options: String,
-    health: Arc<health::EndpointHealth>,
+    health: Arc<health::SharedEndpointHealthTracker>,
     timeout: Option<Duration>,
     /// Whether forwarding is disabled.
     direct: bool,
@@ -165,9 +165,13 @@ impl Client {
     }
 
     /// Asks the node at this address, which need not be one of the endpoints, and no other.
-    async fn read_from_node<T: DeserializeOwned>(&self, address: &str, call: ApiRequest) -> Result<T, ClientError> {
+    async fn fetch_json_from_node<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        call: ApiRequest,
+    ) -> Result<T, ClientError> {
         let endpoint = parse_endpoint(address, if self.encrypted { "https" } else { "http" })?;
-        self.send_to(&endpoint, &call, self.deadline(&call)).await?.parse_json(false)
+        self.send_following_redirects(&endpoint, &call, self.deadline(&call)).await?.parse_json(false)
     }
 
     /// Returns when a call that begins now must be over, all its attempts together.
@@ -176,7 +180,12 @@ impl Client {
     }
 
     /// Sends `call` to this endpoint, following redirects.
-    async fn send_to(&self, endpoint: &str, call: &ApiRequest, deadline: Instant) -> Result<ApiResponse, ClientError> {
+    async fn send_following_redirects(
+        &self,
+        endpoint: &str,
+        call: &ApiRequest,
+        deadline: Instant,
+    ) -> Result<ApiResponse, ClientError> {
         let mut response = self.send_once(endpoint, call, deadline).await?;
         for _ in 0..REDIRECTS_MAX {
             if response.status != StatusCode::TEMPORARY_REDIRECT {

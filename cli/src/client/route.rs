@@ -48,7 +48,7 @@ impl Client {
     }
 
     pub(super) async fn refresh_table_if_stale(&self, router: &ClientRouter, age_max: Option<Duration>) {
-        if router.should_refresh(age_max) {
+        if router.claim_refresh_if_due(age_max) {
             self.fetch_routing_table(router).await;
         }
     }
@@ -75,7 +75,7 @@ impl Client {
         }
         if let Some(routing) = best.filter(|routing| !routing.shards.is_empty()) {
             tracing::debug!(map_epoch = routing.map_epoch, "read the routing table");
-            router.replace_table(&routing);
+            router.replace_table_unless_older(&routing);
         }
     }
 }

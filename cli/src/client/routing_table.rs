@@ -80,7 +80,7 @@ impl ClientRouter {
     }
 
     /// Returns whether the caller should refresh the table: one at a time, and rate-limited.
-    pub(super) fn should_refresh(&self, age_max: Option<Duration>) -> bool {
+    pub(super) fn claim_refresh_if_due(&self, age_max: Option<Duration>) -> bool {
         let mut state = self.lock();
         let now = Instant::now();
         let old = age_max.is_some_and(|max| state.fetched_at.is_none_or(|read| max < now - read));
@@ -91,7 +91,7 @@ impl ClientRouter {
         shall
     }
 
-    pub(super) fn replace_table(&self, routing: &Routing) {
+    pub(super) fn replace_table_unless_older(&self, routing: &Routing) {
         let mut state = self.lock();
         let table = CachedRoutingTable::from_routing(routing);
         if state.table.map_epoch <= table.map_epoch {

@@ -55,7 +55,7 @@ impl Client {
         }
         let call = &ApiRequest::new(Method::GET, target);
         let open = |endpoint: String| async move {
-            let body = self.open_export_stream(&endpoint, call).await.map_err(fail_over_if_unsupported);
+            let body = self.open_response_stream(&endpoint, call).await.map_err(map_404_to_failover_error);
             let body = body.inspect_err(|_error| self.health.mark_unresponsive(&endpoint))?;
             let mut connection = WatchConnection { endpoint, body, buffer: BytesMut::new() };
             let first = connection.next_event().await?;
@@ -132,7 +132,7 @@ impl WatchConnection {
 }
 
 /// Moves on to the next endpoint if a node does not support watches yet, as in a rolling upgrade.
-fn fail_over_if_unsupported(error: ClientError) -> ClientError {
+fn map_404_to_failover_error(error: ClientError) -> ClientError {
     if let ClientError::Problem { endpoint, problem, .. } = &error
         && problem.status == 404
     {

@@ -56,15 +56,15 @@ pub(super) fn parse_etag(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn parse_shard_id(text: &str) -> Result<u32, String> {
-    parse_prefixed_id(text, 's').ok_or_else(|| "a shard is a number, such as 1 or s1".to_owned())
+    parse_id_with_optional_letter(text, 's').ok_or_else(|| "a shard is a number, such as 1 or s1".to_owned())
 }
 
 pub(super) fn parse_node_id(text: &str) -> Result<u32, String> {
-    parse_prefixed_id(text, 'n').ok_or_else(|| "a node is a number, such as 2 or n2".to_owned())
+    parse_id_with_optional_letter(text, 'n').ok_or_else(|| "a node is a number, such as 2 or n2".to_owned())
 }
 
 /// Reads a number, with or without the letter that tables print before it.
-fn parse_prefixed_id(text: &str, letter: char) -> Option<u32> {
+fn parse_id_with_optional_letter(text: &str, letter: char) -> Option<u32> {
     let digits = text.strip_prefix(letter).unwrap_or(text);
     digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }

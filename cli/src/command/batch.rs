@@ -10,7 +10,7 @@ use crate::api::ops::{DeleteOp, GetOp, IncrOp, Op, PutOp};
 use crate::api::problem::code;
 use crate::api::txn::TxnRequest;
 use crate::client::{Client, ClientError};
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::data::{KeyCommandOutput, decode_text_or_base64};
 
 pub(super) const BATCH_HELP: &str = "\
@@ -41,12 +41,12 @@ pub struct BatchCliArgs {
 }
 
 impl BatchCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
-        let bytes = write::read_argument_text(&self.operations, BATCH_BYTES_MAX, "a batch")?;
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+        let bytes = write::read_argument_as_utf8(&self.operations, BATCH_BYTES_MAX, "a batch")?;
         let ops = parse_batch_ops(&bytes)?;
         let keys = ops.iter().map(op_key).collect();
         let ManyAnswer { results } = client.batch(ops).await?;
-        Ok(CliOutput::Keys(KeyCommandOutput::Batch { keys, results }))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::Batch { keys, results }))
     }
 }
 
@@ -105,10 +105,10 @@ pub struct TxnCliArgs {
 }
 
 impl TxnCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
-        let bytes = write::read_argument_text(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+        let bytes = write::read_argument_as_utf8(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
         let request = parse_txn(&bytes)?;
-        Ok(CliOutput::Keys(KeyCommandOutput::Transaction(client.txn(&request).await?)))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::Transaction(client.txn(&request).await?)))
     }
 }
 
@@ -141,10 +141,10 @@ pub struct RedisCommandCliArgs {
 }
 
 impl RedisCommandCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
         let done = client.command(&words).await.map_err(reword_error_for_shell)?;
-        Ok(CliOutput::Keys(KeyCommandOutput::CommandReply(done)))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::CommandReply(done)))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::api::cache::Rank;
 use crate::api::cluster::POLICIES;
 use crate::api::namespace::NamespaceRequest;
 use crate::client::{Client, ClientError};
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::cache::{CacheStatsReport, TopKeysReport};
 
 pub(super) const HELP: &str = "\
@@ -63,20 +63,20 @@ pub struct TopKeysCliArgs {
 }
 
 impl CacheSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let Self::Status = self;
         let (views, silent) = query_all_nodes(client, &async |endpoint: &str| client.cache(endpoint).await).await?;
-        Ok(CliOutput::Cache(CacheStatsReport::from_node_views(&views, silent)))
+        Ok(CliCommandResult::Cache(CacheStatsReport::from_node_views(&views, silent)))
     }
 }
 
 impl TopKeysCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let rank = if self.hot { Rank::Uses } else { Rank::Bytes };
         let count = usize::from(self.limit);
         let top = async |endpoint: &str| client.top_keys(endpoint, rank, count).await;
         let (tops, silent) = query_all_nodes(client, &top).await?;
-        Ok(CliOutput::TopKeys(TopKeysReport::merge(tops, rank, count, silent)))
+        Ok(CliCommandResult::TopKeys(TopKeysReport::merge(tops, rank, count, silent)))
     }
 }
 
@@ -152,8 +152,8 @@ pub enum NamespaceSubcommand {
 }
 
 impl NamespaceSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
-        Ok(CliOutput::Namespaces(match self {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+        Ok(CliCommandResult::Namespaces(match self {
             Self::List => client.namespaces().await?,
             Self::Set { name, prefix, quota, policy, default_ttl, max_value } => {
                 let settings = NamespaceRequest { prefix, quota, policy, default_ttl, max_value };

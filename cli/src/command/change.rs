@@ -22,16 +22,16 @@ use super::stderr::print_stderr;
 use crate::api::membership::{Already, Kind, Operation, Plan, State};
 use crate::client::Client;
 use crate::client::membership::{Begun, Change};
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::membership::{MembershipCliOutput, confirmation_prompt, describe_operation_state};
 use crate::output::style::{OutputFormat, TerminalStyle};
 use crate::output::units::format_size;
 
 /// How a change is asked for that has an end to wait for.
 #[derive(Clone, Debug, clap::Args)]
-pub struct MembershipChangeFlags {
+pub struct ConfirmAndWaitFlags {
     #[command(flatten)]
-    pub(super) ask: ConfirmationFlags,
+    pub(super) ask: DryRunYesReasonFlags,
 
     /// Wait for completion and show progress; Ctrl-C only stops waiting
     #[arg(long)]
@@ -40,7 +40,7 @@ pub struct MembershipChangeFlags {
 
 /// How any change is asked for.
 #[derive(Clone, Debug, clap::Args)]
-pub struct ConfirmationFlags {
+pub struct DryRunYesReasonFlags {
     /// Show the plan without applying it
     #[arg(long)]
     dry_run: bool,
@@ -54,18 +54,18 @@ pub struct ConfirmationFlags {
     reason: Option<String>,
 }
 
-impl MembershipChangeFlags {
+impl ConfirmAndWaitFlags {
     /// Plans a change, then confirms and starts it as the flags request.
     pub(super) async fn plan_and_execute(
         self,
         change: Change,
         client: &Client,
         quiet: bool,
-    ) -> Result<CliOutput, CliError> {
-        let ConfirmationFlags { dry_run, yes, reason } = self.ask;
+    ) -> Result<CliCommandResult, CliError> {
+        let DryRunYesReasonFlags { dry_run, yes, reason } = self.ask;
         if dry_run {
             let plan = client.plan(&change).await?;
-            return Ok(CliOutput::Membership(MembershipCliOutput::Planned { change, plan }));
+            return Ok(CliCommandResult::Membership(MembershipCliOutput::Planned { change, plan }));
         }
         let reason = reason.as_deref();
         let begun = if yes || needs_no_confirmation(&change) {
@@ -82,11 +82,11 @@ impl MembershipChangeFlags {
                 operation
             }
             Begun::Already(already) => {
-                return Ok(CliOutput::Membership(MembershipCliOutput::AlreadyDone(already)));
+                return Ok(CliCommandResult::Membership(MembershipCliOutput::AlreadyDone(already)));
             }
         };
         let operation = if self.wait { wait_for_operation(client, operation, quiet).await } else { operation };
-        Ok(CliOutput::Membership(MembershipCliOutput::Started { operation, waited: self.wait }))
+        Ok(CliCommandResult::Membership(MembershipCliOutput::Started { operation, waited: self.wait }))
     }
 }
 
@@ -143,7 +143,7 @@ fn is_equivalent_plan(agreed: &Plan, plan: &Plan) -> bool {
 fn confirm_plan(change: &Change, plan: &Plan) -> Result<(), CliError> {
     let (change, plan) = (change.clone(), plan.clone());
     let question = confirmation_prompt(&change);
-    let planned = CliOutput::Membership(MembershipCliOutput::Planned { change, plan });
+    let planned = CliCommandResult::Membership(MembershipCliOutput::Planned { change, plan });
     let mut shown = Vec::new();
     let written = planned.write(OutputFormat::Table, TerminalStyle::for_stdout(true), &mut shown);
     written.expect("a vector takes all");

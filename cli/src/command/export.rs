@@ -12,7 +12,7 @@ use super::stderr::progress_bar;
 use crate::api::bulk::{Line, Manifest};
 use crate::api::key::to_key64;
 use crate::client::Client;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 use crate::output::escape::JsonLinesWriter;
 
@@ -94,13 +94,13 @@ impl ExportCliArgs {
         };
         match written {
             Err(error) if !is_broken_pipe(&error) => {
-                Err(truncated_export_error(&error.to_string(), self.file.as_deref(), false))
+                Err(clean_up_interrupted_export(&error.to_string(), self.file.as_deref(), false))
             }
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         let consistency = self.reading.to_consistency(None)?;
         let prefix = self.prefix.into_vec();
         let begun = match &self.file {
@@ -141,7 +141,7 @@ impl ExportCliArgs {
             (None, None) => broken.unwrap_or_else(|| "it ended without its end marker".to_owned()),
             (Some(error), _) => format!("its lines cannot be written: {error}"),
         };
-        Err(truncated_export_error(&why, self.file.as_deref(), sink.has_cursor))
+        Err(clean_up_interrupted_export(&why, self.file.as_deref(), sink.has_cursor))
     }
 }
 
@@ -188,7 +188,7 @@ pub(super) fn is_continuation_line(line: &[u8]) -> bool {
 
 /// Opens a file to resume an export, truncating it to the last cursor.
 fn reopen_for_resume(path: &Path, prefix: &[u8]) -> Result<(File, ExportResumePoint), CliError> {
-    let unusable = |error: &io::Error| write_error(path, error);
+    let unusable = |error: &io::Error| unusable_output_file_error(path, error);
     let mut file = File::options().read(true).write(true).open(path).map_err(|error| unusable(&error))?;
     let (manifest, begun) = find_resume_point(BufReader::new(&file)).map_err(|error| unusable(&error))?;
     let name = path.display();
@@ -233,22 +233,22 @@ fn find_resume_point(mut file: impl BufRead) -> io::Result<(Option<Manifest>, Op
     }
 }
 
-fn export_summary(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> CliOutput {
-    CliOutput::Keys(KeyCommandOutput::Exported { keys, file, staleness_ms })
+fn export_summary(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> CliCommandResult {
+    CliCommandResult::Keys(KeyCommandOutput::Exported { keys, file, staleness_ms })
 }
 
 fn check_file_absent(path: &Path) -> Result<(), CliError> {
     match path.symlink_metadata() {
-        Ok(_there) => Err(write_error(path, &io::ErrorKind::AlreadyExists.into())),
+        Ok(_there) => Err(unusable_output_file_error(path, &io::ErrorKind::AlreadyExists.into())),
         Err(_not_there) => Ok(()),
     }
 }
 
 fn create_output_file(path: &Path) -> Result<File, CliError> {
-    File::create_new(path).map_err(|error| write_error(path, &error))
+    File::create_new(path).map_err(|error| unusable_output_file_error(path, &error))
 }
 
-fn write_error(path: &Path, error: &io::Error) -> CliError {
+fn unusable_output_file_error(path: &Path, error: &io::Error) -> CliError {
     let name = path.display();
     let (what, advice) = if error.kind() == io::ErrorKind::AlreadyExists {
         let advice = "choose another file, or remove this one; --resume continues an interrupted export";
@@ -265,7 +265,7 @@ fn is_broken_pipe(error: &io::Error) -> bool {
 }
 
 /// Reports a truncated export, and removes a file that cannot be resumed.
-fn truncated_export_error(why: &str, file: Option<&Path>, is_begun: bool) -> CliError {
+fn clean_up_interrupted_export(why: &str, file: Option<&Path>, is_begun: bool) -> CliError {
     let what = format!("the export was interrupted: {why}");
     match file {
         Some(file) if !is_begun => {

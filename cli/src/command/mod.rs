@@ -1,4 +1,4 @@
-//! The CLI commands: each turns its arguments into a [`CliOutput`], or an error with an exit code.
+//! The CLI commands: each turns its arguments into a [`CliCommandResult`], or an error with an exit code.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -7,7 +7,7 @@ pub use self::error::CliError;
 pub use self::globals::GlobalCliOptions;
 use self::stderr::print_stderr;
 use crate::exit::Exit;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::style::TerminalStyle;
 
 mod advice;
@@ -123,7 +123,7 @@ impl CliCommand {
         report_result(output, globals)
     }
 
-    async fn execute(self, globals: &GlobalCliOptions) -> Result<CliOutput, CliError> {
+    async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let client = globals.build_client()?;
         match self {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,
@@ -151,13 +151,13 @@ impl CliCommand {
             Self::Version => {
                 // That no node answers is no failure: this program has a version anyway.
                 let node = client.version().await.map(|node| node.version).ok();
-                Ok(CliOutput::Version { program: env!("CARGO_PKG_VERSION").to_owned(), node })
+                Ok(CliCommandResult::Version { program: env!("CARGO_PKG_VERSION").to_owned(), node })
             }
         }
     }
 }
 
-pub fn report_result(result: Result<CliOutput, CliError>, globals: &GlobalCliOptions) -> ExitCode {
+pub fn report_result(result: Result<CliCommandResult, CliError>, globals: &GlobalCliOptions) -> ExitCode {
     let exit = match result {
         Ok(output) => print_output(&output, globals),
         Err(error) => {
@@ -168,7 +168,7 @@ pub fn report_result(result: Result<CliOutput, CliError>, globals: &GlobalCliOpt
     exit.into()
 }
 
-fn print_output(output: &CliOutput, globals: &GlobalCliOptions) -> Exit {
+fn print_output(output: &CliCommandResult, globals: &GlobalCliOptions) -> Exit {
     let mut stdout = std::io::stdout().lock();
     let style = TerminalStyle::for_stdout(globals.no_color);
     let written = output.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush());

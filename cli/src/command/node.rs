@@ -1,11 +1,11 @@
 //! `steadfast node` and `steadfast placement`
 
 use super::args::parse_node_id;
-use super::change::{ConfirmationFlags, MembershipChangeFlags};
+use super::change::{ConfirmAndWaitFlags, DryRunYesReasonFlags};
 use super::error::CliError;
 use crate::client::Client;
 use crate::client::membership::Change;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\
 Lists, adds, removes, replaces and drains nodes while the cluster stays online.
@@ -99,7 +99,7 @@ pub enum NodeSubcommand {
         #[arg(value_name = "PEER_HOST:PORT")]
         peer: String,
         #[command(flatten)]
-        options: MembershipChangeFlags,
+        options: ConfirmAndWaitFlags,
     },
     /// Move a node's replicas away and remove it
     #[command(long_about = REMOVE_HELP)]
@@ -114,7 +114,7 @@ pub enum NodeSubcommand {
         #[arg(long = "with", value_name = "PEER_HOST:PORT")]
         peer: String,
         #[command(flatten)]
-        options: MembershipChangeFlags,
+        options: ConfirmAndWaitFlags,
     },
     /// Move leadership off a node and give it no new replicas, for maintenance
     #[command(long_about = DRAIN_HELP)]
@@ -130,11 +130,11 @@ pub struct NodeChangeArgs {
     #[arg(value_name = "ID", value_parser = parse_node_id)]
     node: u32,
     #[command(flatten)]
-    options: MembershipChangeFlags,
+    options: ConfirmAndWaitFlags,
 }
 
 impl NodeSubcommand {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         let (change, options) = match self {
             Self::List => return list_nodes(client).await,
             Self::Add { peer, options } => (Change::Add { peer }, options),
@@ -147,13 +147,13 @@ impl NodeSubcommand {
     }
 }
 
-async fn list_nodes(client: &Client) -> Result<CliOutput, CliError> {
+async fn list_nodes(client: &Client) -> Result<CliCommandResult, CliError> {
     let view = client.nodes().await?;
     if view.cluster.is_none() {
         let headline = "the responding node belongs to no cluster yet".to_owned();
         return Err(CliError::NoShardsReported { headline });
     }
-    Ok(CliOutput::Nodes(view))
+    Ok(CliCommandResult::Nodes(view))
 }
 
 pub(super) const PLACEMENT_HELP: &str = "\
@@ -183,18 +183,18 @@ Examples:
 pub enum PlacementSubcommand {
     /// Pause replica moves
     #[command(long_about = PAUSE_HELP)]
-    Pause(ConfirmationFlags),
+    Pause(DryRunYesReasonFlags),
     /// Resume replica moves
     #[command(long_about = RESUME_HELP)]
-    Resume(ConfirmationFlags),
+    Resume(DryRunYesReasonFlags),
 }
 
 impl PlacementSubcommand {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         let (change, ask) = match self {
             Self::Pause(ask) => (Change::Pause, ask),
             Self::Resume(ask) => (Change::Resume, ask),
         };
-        MembershipChangeFlags { ask, wait: false }.plan_and_execute(change, client, quiet).await
+        ConfirmAndWaitFlags { ask, wait: false }.plan_and_execute(change, client, quiet).await
     }
 }

@@ -17,7 +17,7 @@ use crate::client::kv::Consistency;
 use crate::client::list::Listing;
 use crate::output::data::KeyCommandOutput;
 use crate::output::style::OutputFormat;
-use crate::output::{CliOutput, escape};
+use crate::output::{CliCommandResult, escape};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
@@ -100,7 +100,7 @@ impl ConsistencyFlags {
 }
 
 impl GetCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let level = self.reading.to_consistency(self.min_revision)?;
         let key = parse_key(self.key)?;
         let waits = self.wait.is_some() || self.if_changed.is_some();
@@ -122,7 +122,7 @@ impl GetCliArgs {
             }
             (None, None) => client.get(&key, level).await?,
         };
-        Ok(CliOutput::Read { key, read, meta: self.meta })
+        Ok(CliCommandResult::Read { key, read, meta: self.meta })
     }
 }
 
@@ -148,11 +148,11 @@ pub struct MgetCliArgs {
 }
 
 impl MgetCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let level = self.reading.to_consistency(None)?;
         let keys = self.keys.into_iter().map(parse_key).collect::<Result<Vec<_>, _>>()?;
         let answer = client.mget(&keys, level).await?;
-        Ok(CliOutput::Keys(KeyCommandOutput::MultiGet { keys, answer }))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::MultiGet { keys, answer }))
     }
 }
 
@@ -183,7 +183,7 @@ pub struct ListKeysCliArgs {
 }
 
 impl ListKeysCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let (prefix, values) = (self.prefix.into_vec(), self.values);
         let mut all = ListAnswer::default();
         let mut left = self.limit;
@@ -194,7 +194,7 @@ impl ListKeysCliArgs {
             all.items.extend(page.items);
             (all.cursor, all.shards) = (page.cursor, page.shards);
             if all.cursor.is_none() || left == 0 {
-                return Ok(CliOutput::Keys(KeyCommandOutput::Listed { answer: all, values }));
+                return Ok(CliCommandResult::Keys(KeyCommandOutput::Listed { answer: all, values }));
             }
         }
     }
@@ -228,7 +228,7 @@ pub struct WatchCliArgs {
 }
 
 impl WatchCliArgs {
-    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let mut watch = client.watch(self.prefix.as_bytes(), self.after.as_deref()).await?;
         if !globals.quiet {
             print_stderr(&format!("watching after {}", watch.position()));
@@ -245,7 +245,7 @@ impl WatchCliArgs {
             match print_watch_event(&event, globals.output) {
                 Ok(()) => {}
                 // The pipe was closed, as by `head`.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(CliOutput::Streamed),
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(CliCommandResult::Streamed),
                 Err(error) => {
                     return Err(CliError::TruncatedExport {
                         what: format!("an event cannot be printed: {error}"),
@@ -258,7 +258,7 @@ impl WatchCliArgs {
         if !globals.quiet {
             print_stderr(&resume_hint(watch.position()));
         }
-        Ok(CliOutput::Streamed)
+        Ok(CliCommandResult::Streamed)
     }
 }
 

@@ -4,7 +4,7 @@ use super::args::{parse_node_id, parse_shard_id};
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
 use crate::client::Client;
-use crate::output::{CliOutput, report};
+use crate::output::{CliCommandResult, report};
 
 pub(super) const HELP: &str = "\
 Inspects shards, transfers leadership, and takes snapshots.
@@ -86,19 +86,19 @@ pub struct ShardIdCliArg {
 }
 
 impl ShardSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         Ok(match self {
-            Self::List => CliOutput::Shards(fetch_shard_report(client).await?),
+            Self::List => CliCommandResult::Shards(fetch_shard_report(client).await?),
             Self::Show(ShardIdCliArg { id }) => {
                 let shards = fetch_shard_report(client).await?;
                 let known = shards.iter().map(|shard| format!("s{}", shard.id)).collect();
                 let shard = shards.into_iter().find(|shard| shard.id == id);
-                CliOutput::Shard(shard.ok_or(CliError::NoSuchShard { shard: id, known })?)
+                CliCommandResult::Shard(shard.ok_or(CliError::NoSuchShard { shard: id, known })?)
             }
             Self::TransferLeader { shard, to } => {
-                CliOutput::LeaderTransferred(client.transfer_leader(shard.id, to).await?)
+                CliCommandResult::LeaderTransferred(client.transfer_leader(shard.id, to).await?)
             }
-            Self::Snapshot(shard) => CliOutput::Snapshotted(client.snapshot(shard.id).await?),
+            Self::Snapshot(shard) => CliCommandResult::Snapshotted(client.snapshot(shard.id).await?),
         })
     }
 }

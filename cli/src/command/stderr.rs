@@ -10,7 +10,11 @@ use crate::output::escape;
 /// Prints a line, escaped on a terminal because `text` may contain keys or server messages.
 pub(super) fn print_stderr(text: &str) {
     let mut stderr = std::io::stderr();
-    let text = if stderr.is_terminal() { escape::escape_multiline(text.as_bytes()).into() } else { Cow::from(text) };
+    let text = if stderr.is_terminal() {
+        escape::escape_controls_keep_newlines(text.as_bytes()).into()
+    } else {
+        Cow::from(text)
+    };
     drop(writeln!(stderr, "{text}"));
 }
 

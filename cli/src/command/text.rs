@@ -5,13 +5,13 @@ use std::io::{self, BufReader, Cursor, Read};
 /// Bytes of UTF-16 that are read at a time: whole units.
 const BLOCK_BYTES: u64 = 1 << 16;
 
-type Utf16UnitDecoder = fn([u8; 2]) -> u16;
+type BytePairToU16Fn = fn([u8; 2]) -> u16;
 
 /// Returns `source` as UTF-8, without its BOM. Other encodings than UTF-16 pass through unchanged.
 pub(super) fn utf8_reader<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut head = Vec::new();
     source.by_ref().take(4).read_to_end(&mut head)?;
-    let (mark_bytes, unit): (usize, Option<Utf16UnitDecoder>) = match head[..] {
+    let (mark_bytes, unit): (usize, Option<BytePairToU16Fn>) = match head[..] {
         [0xef, 0xbb, 0xbf, ..] => (3, None),
         [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
         [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
@@ -38,7 +38,7 @@ pub(super) fn decode_to_utf8(bytes: &[u8]) -> io::Result<Vec<u8>> {
 
 struct Utf16ToUtf8Reader<R> {
     source: R,
-    unit: Utf16UnitDecoder,
+    unit: BytePairToU16Fn,
     /// A high surrogate whose pair is in the next block.
     pending_surrogate: Option<u16>,
     /// What was decoded and not read yet.

@@ -1,6 +1,6 @@
 //! Support for external subcommands: `steadfast NAME ...` runs `steadfast-NAME ...`.
 //!
-//! Such a program accepts the global options ([`ExternalToolCliArgs`]), locates its sibling executables
+//! Such a program accepts the global options ([`ToolSubcommandAndGlobalArgs`]), locates its sibling executables
 //! ([`find_tool_executable`]), and describes its arguments for shell completion ([`CommandCompletionSpec`]).
 
 use std::env;
@@ -64,7 +64,7 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
 
 /// What was typed behind `steadfast NAME`, and the options of all commands, wherever they stand.
 #[derive(Debug, clap::Parser)]
-pub struct ExternalToolCliArgs<C: clap::Subcommand> {
+pub struct ToolSubcommandAndGlobalArgs<C: clap::Subcommand> {
     /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = ArgAction::Count)]
     verbose: u8,
@@ -79,12 +79,12 @@ pub struct ExternalToolCliArgs<C: clap::Subcommand> {
     pub command: C,
 }
 
-impl<C: clap::Subcommand> ExternalToolCliArgs<C> {
+impl<C: clap::Subcommand> ToolSubcommandAndGlobalArgs<C> {
     /// Parses the arguments of `steadfast NAME`. Prints and exits on errors, help and descriptions.
     pub fn parse_or_exit(name: &'static str, about: &'static str, help: &'static str) -> Self {
         let command = Self::command().name(name).about(about);
         let command = command.long_about(help).bin_name(format!("steadfast {name}"));
-        let matches = parse_or_exit(command);
+        let matches = parse_args_or_describe(command);
         let mut line = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         line.names_endpoints = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
         init_logging(line.verbose, line.globals.no_color);
@@ -94,7 +94,7 @@ impl<C: clap::Subcommand> ExternalToolCliArgs<C> {
 
 /// Parses the arguments of a tool. Prints and exits on errors, help and descriptions.
 #[expect(clippy::print_stdout, clippy::exit, reason = "as clap does for help")]
-pub fn parse_or_exit(command: clap::Command) -> clap::ArgMatches {
+pub fn parse_args_or_describe(command: clap::Command) -> clap::ArgMatches {
     if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE_ARG) {
         let description = serde_json::to_string(&CommandCompletionSpec::from_command(command));
         println!("{}", description.expect("it becomes JSON"));
@@ -103,7 +103,7 @@ pub fn parse_or_exit(command: clap::Command) -> clap::ArgMatches {
     let matches = hide_global_options(ignore_empty_env_vars(command.clone())).try_get_matches();
     matches.unwrap_or_else(|error| {
         let words_alone = hide_global_options(command.mut_args(|arg| arg.env(None::<&str>)));
-        let mut error = error_without_env_vars(error, words_alone);
+        let mut error = reparse_error_ignoring_env(error, words_alone);
         if let Some(meant) = guess_intended_flag(&error) {
             replace_suggestion(&mut error, &meant);
         }
@@ -134,7 +134,7 @@ pub fn hide_global_options(mut command: clap::Command) -> clap::Command {
 /// Returns the error for the arguments alone. clap treats environment values as typed arguments,
 /// which suppresses the help and clutters the usage line. `words_alone`: the command without
 /// variables.
-pub fn error_without_env_vars(error: clap::Error, words_alone: clap::Command) -> clap::Error {
+pub fn reparse_error_ignoring_env(error: clap::Error, words_alone: clap::Command) -> clap::Error {
     if !error.use_stderr() {
         return error;
     }

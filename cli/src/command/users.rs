@@ -7,7 +7,7 @@ use super::error::CliError;
 use super::text;
 use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
 use crate::client::Client;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::users::AclCliOutput;
 
 /// Maximum bytes that are read of a password's file: more than any password has.
@@ -137,8 +137,8 @@ pub enum TokenSubcommand {
 }
 
 impl RoleSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
-        Ok(CliOutput::Access(match self {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+        Ok(CliCommandResult::Access(match self {
             Self::List => AclCliOutput::Roles(client.users().await?),
             Self::Set { name, read, write, watch, channels, commands, admin } => {
                 let rules = commands.join(",").replace(", ", ",");
@@ -156,8 +156,8 @@ impl RoleSubcommand {
 }
 
 impl UserSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
-        Ok(CliOutput::Access(match self {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+        Ok(CliCommandResult::Access(match self {
             Self::List => AclCliOutput::Users(client.users().await?),
             Self::Set { name, mut roles, password_file, disable, enable } => {
                 roles.iter_mut().for_each(|roles| roles.retain(|role| !role.is_empty()));
@@ -178,8 +178,8 @@ impl UserSubcommand {
 }
 
 impl TokenSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
-        Ok(CliOutput::Access(match self {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+        Ok(CliCommandResult::Access(match self {
             Self::Create { user, name, ttl, overlap } => {
                 AclCliOutput::Token(client.create_token(&user, &name, &TokenRequest { ttl, overlap }).await?)
             }

@@ -18,7 +18,7 @@ use crate::api::prefix::DeletePrefixAnswer;
 use crate::api::ttl::Ttl;
 use crate::client::kv::Condition;
 use crate::client::{Client, incr};
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 
 pub(super) const PUT_HELP: &str = "\
@@ -61,7 +61,7 @@ pub struct PutCliArgs {
 }
 
 impl PutCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let key = parse_key(self.key)?;
         let value = if is_sole_arg_after_dashes(std::env::args_os()) {
             self.value.into_vec().into()
@@ -70,7 +70,7 @@ impl PutCliArgs {
         };
         let condition = condition_from_flags(self.if_etag, self.if_absent);
         let stored = client.put(&key, value, Ttl(self.ttl), &condition).await?;
-        Ok(CliOutput::Stored { key, stored })
+        Ok(CliCommandResult::Stored { key, stored })
     }
 }
 
@@ -97,7 +97,7 @@ pub(super) fn read_argument_bytes(argument: &OsStr, bytes_max: usize, what: &str
 }
 
 /// Returns the text that `argument` stands for, in UTF-8 however it was saved.
-pub(super) fn read_argument_text(argument: &OsStr, bytes_max: usize, what: &str) -> Result<Vec<u8>, CliError> {
+pub(super) fn read_argument_as_utf8(argument: &OsStr, bytes_max: usize, what: &str) -> Result<Vec<u8>, CliError> {
     let bytes = read_argument_bytes(argument, bytes_max, what)?;
     text::decode_to_utf8(&bytes)
         .map_err(|error| CliError::usage(format!("{what} cannot be read: {error}"), "save it as UTF-8"))
@@ -150,7 +150,7 @@ pub struct DelCliArgs {
 }
 
 impl DelCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         if self.prefix {
             return delete_prefix(client, &self.keys).await;
         }
@@ -161,17 +161,17 @@ impl DelCliArgs {
             }
             let ops = keys.iter().map(|key| Op::delete(key)).collect();
             let ManyAnswer { results } = client.batch(ops).await?;
-            return Ok(CliOutput::Keys(KeyCommandOutput::Batch { keys, results }));
+            return Ok(CliCommandResult::Keys(KeyCommandOutput::Batch { keys, results }));
         }
         let key = keys.remove(0);
         let condition = condition_from_flags(self.if_etag, false);
         let deleted = client.delete(&key, &condition).await?;
-        Ok(CliOutput::Deleted { key, deleted })
+        Ok(CliCommandResult::Deleted { key, deleted })
     }
 }
 
 /// Deletes all keys that begin with the only argument, in as many requests as that takes.
-async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<CliOutput, CliError> {
+async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<CliCommandResult, CliError> {
     let [prefix] = arguments else {
         return Err(CliError::usage("--prefix takes one prefix", "quote it if it contains spaces"));
     };
@@ -187,7 +187,10 @@ async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<CliOut
         })?;
         deleted += response.deleted;
         if response.complete {
-            return Ok(CliOutput::Keys(KeyCommandOutput::PrefixDeleted(DeletePrefixAnswer { deleted, ..response })));
+            return Ok(CliCommandResult::Keys(KeyCommandOutput::PrefixDeleted(DeletePrefixAnswer {
+                deleted,
+                ..response
+            })));
         }
     }
 }
@@ -250,13 +253,13 @@ pub struct IncrCliArgs {
 }
 
 impl IncrCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         let key = parse_key(self.key)?;
         let condition = condition_from_flags(self.if_etag, self.if_absent);
         let Self { by, initial, min, max, ttl, renew_ttl, .. } = self;
         let step = incr::Incr { by, initial, min, max, ttl, renew_ttl };
         let counted = client.incr(&key, &step, &condition).await?;
-        Ok(CliOutput::Keys(KeyCommandOutput::Incremented { key, counted }))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::Incremented { key, counted }))
     }
 }
 

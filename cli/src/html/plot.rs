@@ -43,7 +43,7 @@ impl PlotAxis {
     }
 
     /// Returns a logarithmic axis of microseconds, between the powers of ten around these.
-    pub fn latency(min_us: f64, max_us: f64) -> Self {
+    pub fn log_latency_axis(min_us: f64, max_us: f64) -> Self {
         let from = min_us.max(1.0).log10().floor();
         let to = max_us.max(1.0).log10().ceil().max(from + 1.0);
         let marks = integers_between(from, to).map(|power| match 10_f64.powf(power) {
@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn axes_have_round_ticks_covering_all_values() {
-        let (linear, latency) = (PlotAxis::linear(23_400.0, |at| at.to_string()), PlotAxis::latency(84.0, 9e3));
+        let (linear, latency) =
+            (PlotAxis::linear(23_400.0, |at| at.to_string()), PlotAxis::log_latency_axis(84.0, 9e3));
         assert_eq!(tick_labels(&linear), "0 5000 10000 15000 20000 25000");
         assert_eq!(tick_labels(&latency), "10 us 100 us 1 ms 10 ms");
         for axis in [linear, latency, PlotAxis::linear(0.0, |_| String::new())] {

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RedisPorts {
+pub struct RedisPlainAndClusterAddrs {
     /// For clients that ask any node.
     pub any: SocketAddr,
     /// For clients of Redis Cluster, which ask the leader.
@@ -18,9 +18,14 @@ pub struct RedisPorts {
 /// Returns the arguments of `steadfast start`.
 ///
 /// The node dies with the *thread* that starts it, which must therefore outlive it.
-pub fn node_start_args(data: &Path, http: SocketAddr, peer: SocketAddr, redis: Option<RedisPorts>) -> Vec<OsString> {
+pub fn node_start_args(
+    data: &Path,
+    http: SocketAddr,
+    peer: SocketAddr,
+    redis: Option<RedisPlainAndClusterAddrs>,
+) -> Vec<OsString> {
     let mut addresses = vec![("--http", http), ("--peer", peer)];
-    if let Some(RedisPorts { any, cluster }) = redis {
+    if let Some(RedisPlainAndClusterAddrs { any, cluster }) = redis {
         addresses.extend([("--redis", any), ("--redis-cluster", cluster)]);
     }
     let mut args = vec!["start".into(), "--data".into(), data.into()];

@@ -11,7 +11,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why servers did not become ready.
 #[derive(Debug)]
-pub enum ReadinessError<E> {
+pub enum ServerStartupWaitError<E> {
     /// One of them has exited, and is still to be reaped.
     Exited,
     /// Holds the last probe's error.
@@ -23,8 +23,8 @@ pub async fn wait_until_ready<T, E>(
     servers: &[&ServerProcess],
     timeout: Duration,
     probe: impl AsyncFnMut() -> Result<T, E>,
-) -> Result<T, ReadinessError<E>> {
-    poll_until_ready(servers, timeout, probe, async || tokio::time::sleep(POLL_INTERVAL).await).await
+) -> Result<T, ServerStartupWaitError<E>> {
+    poll_until_ready_or_exited(servers, timeout, probe, async || tokio::time::sleep(POLL_INTERVAL).await).await
 }
 
 /// The same as [`wait_until_ready`], outside an asynchronous runtime.
@@ -33,26 +33,27 @@ pub fn block_until_ready<T, E>(
     servers: &[&ServerProcess],
     timeout: Duration,
     mut probe: impl FnMut() -> Result<T, E>,
-) -> Result<T, ReadinessError<E>> {
-    let polled = poll_until_ready(servers, timeout, async || probe(), async || std::thread::sleep(POLL_INTERVAL));
+) -> Result<T, ServerStartupWaitError<E>> {
+    let polled =
+        poll_until_ready_or_exited(servers, timeout, async || probe(), async || std::thread::sleep(POLL_INTERVAL));
     polled.now_or_never().expect("nothing in it yields")
 }
 
-async fn poll_until_ready<T, E>(
+async fn poll_until_ready_or_exited<T, E>(
     servers: &[&ServerProcess],
     timeout: Duration,
     mut probe: impl AsyncFnMut() -> Result<T, E>,
     pause: impl AsyncFn(),
-) -> Result<T, ReadinessError<E>> {
+) -> Result<T, ServerStartupWaitError<E>> {
     let began = Instant::now();
     while !servers.iter().any(|server| server.has_exited()) {
         match probe().await {
             Ok(ready) => return Ok(ready),
-            Err(missing) if timeout <= began.elapsed() => return Err(ReadinessError::TimedOut(missing)),
+            Err(missing) if timeout <= began.elapsed() => return Err(ServerStartupWaitError::TimedOut(missing)),
             Err(_) => pause().await,
         }
     }
-    Err(ReadinessError::Exited)
+    Err(ServerStartupWaitError::Exited)
 }
 
 #[cfg(test)]
@@ -68,7 +69,7 @@ mod tests {
         for word in ["first", "second"] {
             server.start(Command::new("echo").arg(word)).expect("there is an echo");
             let waited = block_until_ready(&[&server], Duration::from_secs(30), || Err::<(), _>(()));
-            assert!(matches!(waited, Err(ReadinessError::Exited)), "{waited:?}");
+            assert!(matches!(waited, Err(ServerStartupWaitError::Exited)), "{waited:?}");
             assert!(server.reap().is_some_and(|status| status.success()) && server.is_down());
             assert_eq!(server.output_since_start(), format!("{word}\n"));
         }
@@ -79,6 +80,6 @@ mod tests {
     #[test]
     fn readiness_timeout_reports_the_last_probe_error() {
         let waited = block_until_ready(&[], Duration::ZERO, || Err::<(), _>("a leader"));
-        assert!(matches!(waited, Err(ReadinessError::TimedOut("a leader"))), "{waited:?}");
+        assert!(matches!(waited, Err(ServerStartupWaitError::TimedOut("a leader"))), "{waited:?}");
     }
 }

@@ -26,8 +26,8 @@ pub struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// Starts a holder: a command that calls [`Self::hold_until_stdin_closes`].
-    pub fn create(holder: &mut Command) -> io::Result<Self> {
+    /// Starts a holder: a command that calls [`Self::create_then_delete_on_eof`].
+    pub fn create_via_cleanup_process(holder: &mut Command) -> io::Result<Self> {
         let holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut scratch = Self { path: PathBuf::new(), cleanup_process: holder.spawn()? };
         let stdout = scratch.cleanup_process.stdout.take().expect("it is piped");
@@ -45,7 +45,7 @@ impl ScratchDir {
     }
 
     /// The holder's work: keeps a directory in `parent` until standard input closes.
-    pub fn hold_until_stdin_closes(parent: &Path, prefix: &str) -> io::Result<()> {
+    pub fn create_then_delete_on_eof(parent: &Path, prefix: &str) -> io::Result<()> {
         let name = format!("{prefix}-{:016x}", RandomState::new().hash_one(()));
         let path = std::path::absolute(parent)?.join(name);
         let failed = |what: &str| io::Error::other(format!("{} {what}", path.display()));

@@ -149,7 +149,7 @@ pub(super) fn namespace_table(view: &NamespacesView, style: TerminalStyle) -> St
     table_fitted_to_width(&header, rows.collect(), &[], style)
 }
 
-pub(super) fn namespace_names(view: &NamespacesView) -> Vec<u8> {
+pub(super) fn namespace_names_as_lines(view: &NamespacesView) -> Vec<u8> {
     view.namespaces.keys().flat_map(|name| [name.as_bytes(), b"\n"].concat()).collect()
 }
 

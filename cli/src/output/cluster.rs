@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use super::escape;
-use super::report::{ClusterHealthVerdict, ClusterReport, NodeSummary, ShardSummary, StatusNotice};
+use super::report::{ClusterHealthVerdict, ClusterReport, NodeSummary, OngoingOperationNotice, ShardSummary};
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use super::units::{format_report_age, format_size};
+use super::units::{format_size, format_time_ago};
 use crate::api::cluster::{NodeDetails, NodeState, NodesView, Role};
 
-pub(super) fn write_headline(report: &ClusterReport, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_cluster_health_line(
+    report: &ClusterReport,
+    style: TerminalStyle,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let colour = match report.verdict {
         ClusterHealthVerdict::Healthy if !report.is_memory_full() => "32",
         ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded | ClusterHealthVerdict::NotFounded => "33",
@@ -24,7 +28,7 @@ pub(super) fn write_cluster_status(
     style: TerminalStyle,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    write_headline(report, style, out)?;
+    write_cluster_health_line(report, style, out)?;
     for warning in &report.warnings {
         let [what, next] = [&warning.what, &warning.next].map(|it| escape::escape_line(it.as_bytes()));
         writeln!(out, "\n {} {what}\n     fix: {next}", style.colorize("33", "warning:"))?;
@@ -42,8 +46,8 @@ pub(super) fn write_cluster_status(
 }
 
 /// Returns the notices, each with its suggested command beside it, or below if that is too wide.
-fn format_notices(notices: &[StatusNotice], style: TerminalStyle) -> String {
-    let line = |notice: &StatusNotice, pad: usize| {
+fn format_notices(notices: &[OngoingOperationNotice], style: TerminalStyle) -> String {
+    let line = |notice: &OngoingOperationNotice, pad: usize| {
         let does = if notice.undoes { "undo:  " } else { "follow:" };
         format!(" {:pad$}  {does} {}\n", escape::escape_line(notice.what.as_bytes()), notice.next)
     };
@@ -53,9 +57,9 @@ fn format_notices(notices: &[StatusNotice], style: TerminalStyle) -> String {
     if wide.iter().all(fits) {
         return wide.concat();
     }
-    let narrow = |notice: &StatusNotice| {
+    let narrow = |notice: &OngoingOperationNotice| {
         let what = escape::escape_line(notice.what.as_bytes());
-        format!(" {what}\n{}", line(&StatusNotice { what: String::new(), ..notice.clone() }, 0))
+        format!(" {what}\n{}", line(&OngoingOperationNotice { what: String::new(), ..notice.clone() }, 0))
     };
     notices.iter().map(narrow).collect()
 }
@@ -71,7 +75,7 @@ fn node_table(nodes: &[NodeSummary], style: TerminalStyle) -> String {
             if node.phase == NodeState::Active {
                 node.state.clone()
             } else {
-                format!("{}; {}", phase_name(node.phase, node.leads == 0), node.state)
+                format!("{}; {}", node_membership_state_label(node.phase, node.leads == 0), node.state)
             },
         ]
     };
@@ -167,7 +171,7 @@ fn node_list_row(node: &NodeDetails) -> Vec<String> {
     let disk = node.disk_free_bytes.zip(node.disk_total_bytes);
     vec![
         format!("n{}", node.view.id),
-        match phase_name(node.view.state, node.leads == Some(0)) {
+        match node_membership_state_label(node.view.state, node.leads == Some(0)) {
             phase if node.view.is_heard() && node.view.unready.is_some() => {
                 format!("{phase}, not ready")
             }
@@ -188,7 +192,7 @@ fn node_list_row(node: &NodeDetails) -> Vec<String> {
     ]
 }
 
-fn phase_name(phase: NodeState, leads_nothing: bool) -> &'static str {
+fn node_membership_state_label(phase: NodeState, leads_nothing: bool) -> &'static str {
     match phase {
         NodeState::Draining if leads_nothing => "drained",
         NodeState::Active => "active",
@@ -200,7 +204,7 @@ fn phase_name(phase: NodeState, leads_nothing: bool) -> &'static str {
 
 /// Formats the last contact with the node, and why it is unreachable now.
 fn format_last_contact(node: &NodeDetails) -> String {
-    let age = format_report_age(node.view.heard_ms_ago);
+    let age = format_time_ago(node.view.heard_ms_ago);
     match &node.view.unreachable {
         Some(unreachable) => format!("{age}; cannot be reached at {}", unreachable.why),
         None => age,

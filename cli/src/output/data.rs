@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::escape;
-use super::json::{insert_bytes_field, response_metadata_json};
+use super::json::{insert_text_or_base64_field, response_metadata_json};
 use super::skipped::SkippedImportKeys;
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
@@ -92,7 +92,7 @@ impl KeyCommandOutput {
                 }
             }
             Self::MultiGet { keys, answer } => {
-                let row = |(key, item): (&Vec<u8>, &Item)| vec![escape::escape_line(key), format_item(item)];
+                let row = |(key, item): (&Vec<u8>, &Item)| vec![escape::escape_line(key), format_mget_item_value(item)];
                 let rows = keys.iter().zip(&answer.results).map(row).collect();
                 writeln!(out, "{}", table_fitted_to_width(&["KEY", "VALUE"], rows, &[], style))
             }
@@ -113,7 +113,7 @@ impl KeyCommandOutput {
             }
             Self::CommandReply(done) => flatten_reply(&done.result).iter().try_for_each(|word| {
                 match word {
-                    Some(word) if style.is_terminal => write!(out, "{}", escape::escape_multiline(word))?,
+                    Some(word) if style.is_terminal => write!(out, "{}", escape::escape_controls_keep_newlines(word))?,
                     Some(word) => out.write_all(word)?,
                     None => write!(out, "(not there)")?,
                 }
@@ -168,7 +168,7 @@ impl KeyCommandOutput {
             Self::Incremented { key, counted } => {
                 let mut object = json!(counted.answer);
                 object["facts"] = response_metadata_json(&counted.facts);
-                insert_bytes_field(&mut object, "key", key);
+                insert_text_or_base64_field(&mut object, "key", key);
                 object
             }
             Self::Transaction(done) => {
@@ -244,7 +244,7 @@ fn describe_failed_items(keys: &[Vec<u8>], results: &[Item]) -> Option<String> {
 fn items_to_json(keys: &[Vec<u8>], results: &[Item]) -> Value {
     let item = |(key, item): (&Vec<u8>, &Item)| {
         let mut object = json!(item);
-        insert_bytes_field(&mut object, "key", key);
+        insert_text_or_base64_field(&mut object, "key", key);
         object
     };
     let results: Vec<_> = keys.iter().zip(results).map(item).collect();
@@ -277,7 +277,7 @@ fn item_value_bytes(item: &Item) -> Vec<u8> {
     }
 }
 
-fn format_item(item: &Item) -> String {
+fn format_mget_item_value(item: &Item) -> String {
     match (&item.result, &item.problem) {
         (Some(OpResult::Get(GetResult { value: Some(text), .. })), _) => text.clone(),
         (Some(OpResult::Get(GetResult { value64: Some(base64), .. })), _) => {

@@ -6,12 +6,12 @@ use std::io::{self, IsTerminal};
 
 /// Returns bytes as one line, escaping control characters and invalid UTF-8.
 pub fn escape_line(bytes: &[u8]) -> String {
-    escape(bytes, |_, _| false)
+    escape_control_chars(bytes, |_, _| false)
 }
 
 /// Like [`escape_line`], but keeps newlines and tabs.
-pub(crate) fn escape_multiline(bytes: &[u8]) -> String {
-    escape(bytes, |c, next| matches!(c, '\n' | '\t') || (c == '\r' && next == Some('\n')))
+pub(crate) fn escape_controls_keep_newlines(bytes: &[u8]) -> String {
+    escape_control_chars(bytes, |c, next| matches!(c, '\n' | '\t') || (c == '\r' && next == Some('\n')))
 }
 
 /// Writes lines of JSON. For a terminal it also escapes the controls that JSON allows in strings.
@@ -66,7 +66,7 @@ pub(super) fn escape_if_terminal(terminal: bool, text: &str) -> Cow<'_, str> {
     if terminal { escape_line(text.as_bytes()).into() } else { text.into() }
 }
 
-fn escape(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
+fn escape_control_chars(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
     let mut shown = String::with_capacity(bytes.len());
     let mut escaped = |text: std::fmt::Arguments<'_>| {
         shown.write_fmt(text).expect("a string takes all that is written");
@@ -110,10 +110,10 @@ mod tests {
     fn control_characters_are_escaped_and_letters_are_not() {
         let letters = "gr\u{fc}n \u{65e5}\u{672c} \u{1f469}\u{200d}\u{1f680} \\";
         assert_eq!(escape_line(letters.as_bytes()), letters);
-        assert_eq!(escape_multiline(letters.as_bytes()), letters);
+        assert_eq!(escape_controls_keep_newlines(letters.as_bytes()), letters);
         let bytes = b"a\x1b]0;b\x07\r\n\tc\xff\xc2\x9b31m\x7f\xe2\x80\xae";
         assert_eq!(escape_line(bytes), r"a\x1b]0;b\x07\r\n\tc\xff\u{9b}31m\x7f\u{202e}");
-        assert_eq!(escape_multiline(bytes), "a\\x1b]0;b\\x07\r\n\tc\\xff\\u{9b}31m\\x7f\\u{202e}");
-        assert_eq!(escape_multiline(b"50%\rdone"), r"50%\rdone", "it would write over what is there");
+        assert_eq!(escape_controls_keep_newlines(bytes), "a\\x1b]0;b\\x07\r\n\tc\\xff\\u{9b}31m\\x7f\\u{202e}");
+        assert_eq!(escape_controls_keep_newlines(b"50%\rdone"), r"50%\rdone", "it would write over what is there");
     }
 }

@@ -21,7 +21,7 @@ pub(super) fn response_metadata_json(facts: &Facts) -> Value {
 }
 
 /// Adds bytes under `name`, or as base64url under `name` and 64 where they are not UTF-8.
-pub(super) fn insert_bytes_field(object: &mut Value, name: &str, bytes: &[u8]) {
+pub(super) fn insert_text_or_base64_field(object: &mut Value, name: &str, bytes: &[u8]) {
     match shown(bytes) {
         Shown::Text(text) => object[name] = json!(text),
         Shown::Base64(text) => object[format!("{name}64")] = json!(text),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use self::cache::{CacheStatsReport, TopKeysReport};
 use self::data::KeyCommandOutput;
-use self::json::{insert_bytes_field, response_metadata_json};
+use self::json::{insert_text_or_base64_field, response_metadata_json};
 use self::membership::MembershipCliOutput;
 use self::offline_export::OfflineExportSummary;
 use self::report::{ClusterHealthVerdict, ShardSummary};
@@ -35,7 +35,7 @@ pub(crate) mod units;
 pub(crate) mod users;
 
 #[derive(Clone, Debug)]
-pub enum CliOutput {
+pub enum CliCommandResult {
     // `meta`: the version is wanted rather than the value.
     Read { key: Vec<u8>, read: Read, meta: bool },
     Stored { key: Vec<u8>, stored: Stored },
@@ -62,7 +62,7 @@ pub enum CliOutput {
     Version { program: String, node: Option<String> },
 }
 
-impl CliOutput {
+impl CliCommandResult {
     #[expect(clippy::wildcard_enum_match_arm, reason = "most results are a success")]
     pub(crate) fn exit_code(&self) -> Exit {
         match self {
@@ -125,7 +125,7 @@ impl CliOutput {
                 writeln!(escape::JsonLinesWriter::new(out, style.is_terminal), "{}", self.to_json())
             }
             OutputFormat::Raw if style.is_terminal => {
-                out.write_all(escape::escape_multiline(&self.to_raw()).as_bytes())
+                out.write_all(escape::escape_controls_keep_newlines(&self.to_raw()).as_bytes())
             }
             OutputFormat::Raw => out.write_all(&self.to_raw()),
             OutputFormat::Table => self.write_table(style, out),
@@ -135,9 +135,9 @@ impl CliOutput {
     fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Read { read: Read { found: None, .. }, meta: false, .. } | Self::Streamed => Ok(()),
-            Self::Read { read, meta: true, .. } => writeln!(out, "{}", table::read_metadata_table(read)),
+            Self::Read { read, meta: true, .. } => writeln!(out, "{}", table::key_metadata_table(read)),
             Self::Read { read: Read { found: Some(found), .. }, .. } if style.is_terminal => {
-                let text = escape::escape_multiline(&found.value);
+                let text = escape::escape_controls_keep_newlines(&found.value);
                 writeln!(out, "{}", text.strip_suffix('\n').unwrap_or(&text))
             }
             Self::Read { read: Read { found: Some(found), .. }, .. } => out.write_all(&found.value),
@@ -160,7 +160,7 @@ impl CliOutput {
             Self::TopKeys(report) => writeln!(out, "{}", report.to_table(style)),
             Self::Status(report) => cluster::write_cluster_status(report, style, out),
             Self::Topology(report) => topology::write_topology(report, style, out),
-            Self::Waited { report, .. } => cluster::write_headline(report, style, out),
+            Self::Waited { report, .. } => cluster::write_cluster_health_line(report, style, out),
             Self::Nodes(view) => writeln!(out, "{}", cluster::node_list_table(view, style)),
             Self::Shards(shards) => writeln!(out, "{}", cluster::shard_table(shards, style)),
             Self::Shard(shard) => cluster::write_shard_replicas(shard, style, out),
@@ -194,14 +194,14 @@ impl CliOutput {
             Self::Membership(membership) => membership.to_raw(),
             Self::Bootstrapped { answer, .. } => answer.cluster.clone().into_bytes(),
             Self::Eviction(eviction) => eviction.policy.clone().into_bytes(),
-            Self::Namespaces(view) => cache::namespace_names(view),
+            Self::Namespaces(view) => cache::namespace_names_as_lines(view),
             Self::Cache(report) => report.hit_ratio.map(|ratio| ratio.to_string()).unwrap_or_default().into_bytes(),
             Self::TopKeys(report) => report.to_raw(),
             Self::Status(report) | Self::Topology(report) | Self::Waited { report, .. } => {
                 report.headline().into_bytes()
             }
-            Self::Nodes(view) => table::ids_to_raw(view.nodes.iter().map(|node| node.view.id)),
-            Self::Shards(shards) => table::ids_to_raw(shards.iter().map(|shard| shard.id)),
+            Self::Nodes(view) => table::ids_to_space_separated_bytes(view.nodes.iter().map(|node| node.view.id)),
+            Self::Shards(shards) => table::ids_to_space_separated_bytes(shards.iter().map(|shard| shard.id)),
             Self::Shard(ShardSummary { leader, .. }) => {
                 leader.map(|node| node.to_string()).unwrap_or_default().into_bytes()
             }
@@ -222,7 +222,7 @@ impl CliOutput {
                     "expires_in_ms": stored.expires_in_ms,
                     "facts": response_metadata_json(&stored.facts),
                 });
-                insert_bytes_field(&mut object, "key", key);
+                insert_text_or_base64_field(&mut object, "key", key);
                 object
             }
             Self::Deleted { key, deleted } => {
@@ -231,7 +231,7 @@ impl CliOutput {
                     "revision": deleted.revision.to_string(),
                     "facts": response_metadata_json(&deleted.facts),
                 });
-                insert_bytes_field(&mut object, "key", key);
+                insert_text_or_base64_field(&mut object, "key", key);
                 object
             }
             Self::Keys(data) => data.to_json(),
@@ -277,13 +277,13 @@ fn cluster_report_json(report: &ClusterReport) -> Value {
 
 fn read_result_json(key: &[u8], read: &Read, meta: bool) -> Value {
     let mut object = json!({ "found": read.found.is_some(), "facts": response_metadata_json(&read.facts) });
-    insert_bytes_field(&mut object, "key", key);
+    insert_text_or_base64_field(&mut object, "key", key);
     if let Some(found) = &read.found {
         object["etag"] = json!(found.etag);
         object["revision"] = json!(found.revision.to_string());
         object["expires_in_ms"] = json!(found.expires_in_ms);
         if !meta {
-            insert_bytes_field(&mut object, "value", &found.value);
+            insert_text_or_base64_field(&mut object, "value", &found.value);
         }
     }
     object

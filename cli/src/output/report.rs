@@ -49,7 +49,7 @@ pub struct ClusterReport {
     /// What an operator should fix, the most urgent first.
     pub warnings: Vec<Warning>,
     /// Running operations and standing settings.
-    pub notices: Vec<StatusNotice>,
+    pub notices: Vec<OngoingOperationNotice>,
     /// Its nodes, by id.
     pub nodes: Vec<NodeSummary>,
     /// Its shards, by id.
@@ -162,11 +162,11 @@ pub enum ClusterWaitGoal {
 
 impl ClusterReport {
     pub fn from_endpoint_reports(witnesses: Vec<EndpointStatusResult>) -> Self {
-        Self::with_peer_reports(witnesses, &[])
+        Self::from_status_and_peer_reports(witnesses, &[])
     }
 
     /// Merges the views with second-hand reports on the shards of nodes that did not respond.
-    pub(crate) fn with_peer_reports(witnesses: Vec<EndpointStatusResult>, heard: &[ShardsView]) -> Self {
+    pub(crate) fn from_status_and_peer_reports(witnesses: Vec<EndpointStatusResult>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
         let mut strangers = 0;
@@ -201,7 +201,7 @@ impl ClusterReport {
         let notices = collect_notices(&nodes, paused, &[]);
         let newest = Some(newest).filter(|_| !clusters.is_empty());
         let cluster = clusters.first().cloned();
-        let warnings = merge_warnings(&views);
+        let warnings = dedupe_warnings_by_code(&views);
         Self { verdict, cluster, can_lose, warnings, notices, nodes, shards, silent, paused, newest }
     }
 
@@ -311,7 +311,7 @@ fn cluster_verdict(nodes: &[NodeSummary], shards: &[ShardSummary]) -> ClusterHea
 }
 
 /// Returns one warning of each kind. Views differ by up to a second: the one that names most nodes counts.
-fn merge_warnings(views: &[ClusterView]) -> Vec<Warning> {
+fn dedupe_warnings_by_code(views: &[ClusterView]) -> Vec<Warning> {
     let mut merged: Vec<Warning> = Vec::new();
     for warning in views.iter().flat_map(|view| &view.warnings) {
         match merged.iter_mut().find(|known| known.code == warning.code) {
@@ -510,7 +510,7 @@ fn term_number(term: &str) -> u64 {
 
 /// A running operation or a standing setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct StatusNotice {
+pub struct OngoingOperationNotice {
     pub what: String,
     /// What to type next.
     pub next: String,
@@ -519,7 +519,7 @@ pub struct StatusNotice {
 }
 
 /// Returns all notices. `operations`, oldest first, supplies reasons and progress.
-fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]) -> Vec<StatusNotice> {
+fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]) -> Vec<OngoingOperationNotice> {
     let running = operations.iter().filter(|it| it.state == State::Running);
     let is_told = |node: &&NodeSummary| running.clone().any(|it| operation_involves_node(it, node));
     let untold = nodes.iter().filter(|node| !is_told(node)).filter_map(|node| {
@@ -543,7 +543,7 @@ fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]
     running.clone().map(running_operation_notice).chain(untold).chain(pause).collect()
 }
 
-fn running_operation_notice(operation: &Operation) -> StatusNotice {
+fn running_operation_notice(operation: &Operation) -> OngoingOperationNotice {
     let left = describe_remaining_work(operation).map(|left| format!(", {left} to go")).unwrap_or_default();
     let waits = operation.waits_for.as_ref().map(|why| format!("; it waits: {why}"));
     let (why, waits) = (format_reason_suffix(Some(operation)), waits.unwrap_or_default());
@@ -554,12 +554,12 @@ fn running_operation_notice(operation: &Operation) -> StatusNotice {
     }
 }
 
-fn notice_with_undo_command(what: String, next: String) -> StatusNotice {
-    StatusNotice { what, next, undoes: true }
+fn notice_with_undo_command(what: String, next: String) -> OngoingOperationNotice {
+    OngoingOperationNotice { what, next, undoes: true }
 }
 
-fn notice_with_follow_command(what: String, next: String) -> StatusNotice {
-    StatusNotice { what, next, undoes: false }
+fn notice_with_follow_command(what: String, next: String) -> OngoingOperationNotice {
+    OngoingOperationNotice { what, next, undoes: false }
 }
 
 fn operation_involves_node(operation: &Operation, node: &NodeSummary) -> bool {

@@ -52,11 +52,11 @@ pub(super) fn or_dash(text: Option<String>) -> String {
 }
 
 /// Formats ids for a script to iterate over.
-pub(super) fn ids_to_raw(ids: impl Iterator<Item = u32>) -> Vec<u8> {
+pub(super) fn ids_to_space_separated_bytes(ids: impl Iterator<Item = u32>) -> Vec<u8> {
     ids.map(|id| id.to_string()).collect::<Vec<_>>().join(" ").into_bytes()
 }
 
-pub(super) fn read_metadata_table(read: &Read) -> Table {
+pub(super) fn key_metadata_table(read: &Read) -> Table {
     let facts = &read.facts;
     let mut rows = vec![];
     if let Some(found) = &read.found {

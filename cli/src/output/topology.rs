@@ -11,10 +11,10 @@
 
 use std::io::{self, Write};
 
-use super::cluster::write_headline;
+use super::cluster::write_cluster_health_line;
 use super::report::{ClusterReport, NodeSummary, ShardSummary};
 use super::style::TerminalStyle;
-use super::units::format_report_age;
+use super::units::format_time_ago;
 use crate::api::cluster::Role;
 
 const WIDTH_DEFAULT: usize = 80;
@@ -99,7 +99,7 @@ impl ReplicaRoleTableCell {
 }
 
 pub(super) fn write_topology(report: &ClusterReport, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
-    write_headline(report, style, out)?;
+    write_cluster_health_line(report, style, out)?;
     if report.shards.is_empty() {
         return Ok(());
     }
@@ -114,11 +114,12 @@ pub(super) fn write_topology(report: &ClusterReport, style: TerminalStyle, out: 
         let ids = shards.iter().map(|shard| format!("{:<cell$}", format!("s{}", shard.id)));
         write_trimmed_line(out, &format!(" {:name_width$} {}", "", ids.collect::<String>()))?;
         for node in &report.nodes {
-            let marks =
-                shards.iter().map(|shard| format_cell(ReplicaRoleTableCell::for_replica(node, shard), cell, style));
+            let marks = shards
+                .iter()
+                .map(|shard| format_role_symbol_cell(ReplicaRoleTableCell::for_replica(node, shard), cell, style));
             let marks = marks.collect::<String>();
             let name = format!("n{}", node.id);
-            write_trimmed_line(out, &format!(" {name:<name_width$} {marks}{}", format_report_age(node.age_ms)))?;
+            write_trimmed_line(out, &format!(" {name:<name_width$} {marks}{}", format_time_ago(node.age_ms)))?;
         }
     }
     write_legend(report, width, style, out)
@@ -150,7 +151,7 @@ fn write_trimmed_line(out: &mut dyn Write, text: &str) -> io::Result<()> {
     writeln!(out, "{before}{}", text.trim_end())
 }
 
-fn format_cell(mark: ReplicaRoleTableCell, cell: usize, style: TerminalStyle) -> String {
+fn format_role_symbol_cell(mark: ReplicaRoleTableCell, cell: usize, style: TerminalStyle) -> String {
     let sign = mark.symbol(style.unicode).to_string();
     let blanks = " ".repeat(cell - 1);
     let colour = match mark {

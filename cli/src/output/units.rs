@@ -14,7 +14,7 @@ pub(crate) fn format_size(bytes: u64) -> String {
     format!("{digits}{}", UNITS[unit])
 }
 
-pub(super) fn format_report_age(age_ms: Option<u64>) -> String {
+pub(super) fn format_time_ago(age_ms: Option<u64>) -> String {
     match age_ms {
         None => "never".to_owned(),
         Some(0) => "now".to_owned(),

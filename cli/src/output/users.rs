@@ -72,7 +72,7 @@ fn format_user_roles(user: &UserView) -> String {
 
 fn format_login_methods(user: &UserView) -> String {
     let password = user.has_password.then(|| "password".to_owned());
-    let all: Vec<_> = password.into_iter().chain(user.tokens.iter().map(format_token)).collect();
+    let all: Vec<_> = password.into_iter().chain(user.tokens.iter().map(format_token_name_and_expiry)).collect();
     match (user.enabled, all.is_empty()) {
         (false, _) => "nothing: it is disabled".to_owned(),
         (true, true) => "nothing yet: see `steadfast token create`".to_owned(),
@@ -80,7 +80,7 @@ fn format_login_methods(user: &UserView) -> String {
     }
 }
 
-fn format_token(token: &TokenView) -> String {
+fn format_token_name_and_expiry(token: &TokenView) -> String {
     const UNITS_MS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match (&token.name, token.expires_in_ms) {
         (name, None) => format!("token {name}"),

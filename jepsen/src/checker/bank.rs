@@ -26,7 +26,7 @@
 use std::collections::BTreeMap;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
     BankAccount, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
     OperationHistory, ReadMode,
@@ -66,13 +66,13 @@ struct BankHistory<'h> {
     violation: Option<(String, Vec<usize>)>,
 }
 
-pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerFinding> {
+pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
     let mut banks = group_by_bank(history);
     if banks.is_empty() {
         return None;
     }
     let (mut verdict, mut unread) = (CheckerVerdict::Valid, 0_usize);
-    if let Some(place) = history.operations.iter().position(is_weaker_balance_read) {
+    if let Some(place) = history.operations.iter().position(is_nonlinearizable_bank_read) {
         let why = "it promises less than was asked for".to_owned();
         verdict = CheckerVerdict::Invalid(CounterExample::new(history, why, vec![place]));
     }
@@ -96,10 +96,10 @@ pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerFinding> 
         sum(|bank| bank.transfers.values().filter(|it| it.version.is_some()).count()),
         sum(|bank| bank.reads.len())
     );
-    Some(CheckerFinding { checker: "bank", verdict, evidence })
+    Some(CheckerVerdictWithEvidence { checker: "bank", verdict, evidence })
 }
 
-fn is_weaker_balance_read(operation: &JepsenClientOperation) -> bool {
+fn is_nonlinearizable_bank_read(operation: &JepsenClientOperation) -> bool {
     operation.function == JepsenOpFunction::Balances
         && effective_read_mode(operation).is_some_and(|it| it != ReadMode::Linearizable)
 }
@@ -144,10 +144,10 @@ impl BankTransfer<'_> {
 
 impl BankHistory<'_> {
     fn check(&mut self) {
-        self.check_sums();
-        self.infer_committed_transfers();
-        self.check_versions();
-        self.order_by_version();
+        self.check_total_and_no_overdraft();
+        self.match_reads_to_transfers();
+        self.check_acked_have_versions();
+        self.index_versions_check_unique();
         self.check_preconditions();
         self.check_reads_are_snapshots();
         self.check_real_time_order();
@@ -164,7 +164,7 @@ impl BankHistory<'_> {
         self.reads.iter().any(|reading| last <= reading.call)
     }
 
-    fn check_sums(&mut self) {
+    fn check_total_and_no_overdraft(&mut self) {
         for BankRead { op_index, seen, .. } in self.reads.clone() {
             let sum: i64 = seen.iter().map(|it| it.balance).fold(0, i64::saturating_add);
             let total = self.total;
@@ -185,7 +185,7 @@ impl BankHistory<'_> {
 
     /// An acknowledged transfer must have a version, or it would be omitted from the order like an
     /// indeterminate one, and its loss go unnoticed.
-    fn check_versions(&mut self) {
+    fn check_acked_have_versions(&mut self) {
         let acknowledged = |it: &&BankTransfer<'_>| it.operation.ok_payload().is_some();
         let bare = self.transfers.values().filter(acknowledged).find(|it| it.version.is_none());
         if let Some(place) = bare.map(|it| it.op_index) {
@@ -195,7 +195,7 @@ impl BankHistory<'_> {
 
     /// Infers from reads which indeterminate transfers committed, and validates what the reads
     /// show.
-    fn infer_committed_transfers(&mut self) {
+    fn match_reads_to_transfers(&mut self) {
         for BankRead { op_index, end, seen, .. } in self.reads.clone() {
             for it in seen {
                 let Some(transfer) = self.transfers.get_mut(&it.by) else {
@@ -223,7 +223,7 @@ impl BankHistory<'_> {
     }
 
     /// Puts the transfers that were executed into the order of their versions.
-    fn order_by_version(&mut self) {
+    fn index_versions_check_unique(&mut self) {
         let mut all: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
         let mut twice = None;
         for (&by, transfer) in &self.transfers {

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerFinding, CheckerVerdict};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence};
 use crate::history::{
-    FaultInterval, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
-    OperationHistory, ReadMode, collect_faults,
+    FaultInterval, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
+    ObservedTermAndLeader, OperationHistory, ReadMode, collect_fault_intervals,
 };
 
 /// The minimum coverage required.
@@ -82,16 +82,19 @@ struct JepsenCoverageCounts {
     modes: BTreeMap<ReadMode, u64>,
     /// How often each node reported a hash after the last heal.
     hashes: BTreeMap<u32, u64>,
-    terms: BTreeSet<(u32, ObservedTerm)>,
+    terms: BTreeSet<(u32, ObservedTermAndLeader)>,
 }
 
 #[derive(Debug, Default)]
-struct MembershipChangeCounts<'a> {
+struct MembershipCoverageCounts<'a> {
     completed: BTreeMap<&'a str, u64>,
     hit: u64,
 }
 
-pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverageMinimums) -> CheckerFinding {
+pub(crate) fn check_coverage(
+    history: &OperationHistory,
+    minima: &JepsenCoverageMinimums,
+) -> CheckerVerdictWithEvidence {
     let counts = JepsenCoverageCounts::from_history(history);
     let leader_changes = counts.leader_changes();
     let mut missed = Vec::new();
@@ -122,7 +125,7 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverage
         least(format!("hashes of states told by n{node} in the end"), count, 1);
     }
     least("changes of leader".to_owned(), leader_changes, minima.leader_changes);
-    let faults = collect_faults(history);
+    let faults = collect_fault_intervals(history);
     for (name, count) in &minima.faults {
         let bit = faults.iter().filter(|fault| fault.name == *name && fault.took_effect == Some(true));
         least(format!("{name} with evidence"), bit.count() as u64, *count);
@@ -130,7 +133,7 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverage
     if 0 < minima.evictions {
         least("keys evicted".to_owned(), count_evictions(history), minima.evictions);
     }
-    let changes = MembershipChangeCounts::from_faults(&faults);
+    let changes = MembershipCoverageCounts::from_faults(&faults);
     least("changes of members".to_owned(), changes.replica_moving_count(), minima.changes);
     least("changes of members hit midway".to_owned(), changes.hit, minima.changes_hit);
     // A change known to have been rejected counts neither way.
@@ -155,7 +158,7 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverage
         faults.len(),
         changes.summary()
     );
-    CheckerFinding { checker: "coverage", verdict, evidence }
+    CheckerVerdictWithEvidence { checker: "coverage", verdict, evidence }
 }
 
 /// Counts definite evictions: a read missed a key written without a ttl, and no removal was invoked
@@ -243,7 +246,7 @@ impl JepsenCoverageCounts {
     }
 }
 
-impl<'a> MembershipChangeCounts<'a> {
+impl<'a> MembershipCoverageCounts<'a> {
     fn from_faults(faults: &'a [FaultInterval]) -> Self {
         let mut changes = Self::default();
         let broken: Vec<_> = faults.iter().filter(|it| it.took_effect == Some(true)).collect();

@@ -18,12 +18,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::checker::op::{RegisterOp, RegisterStep};
+use crate::checker::op::{RegisterOp, RegisterOpEffect};
 use crate::checker::solvers::{
     LinearizationSearchBudget, LinearizationSearchResult, WitnessOrderError, ZoneLinearizabilityResult, check_by_zones,
     search_linearization, verify_claimed_order,
 };
-use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
     HistoryEventPayload, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
     OperationHistory, ReadMode, Stopwatch,
@@ -114,7 +114,7 @@ pub(crate) fn check_linearizability(
     registers: &[RegisterHistory],
     leases: bool,
     budget: LinearizationSearchBudget,
-) -> (CheckerFinding, Vec<CounterExample>) {
+) -> (CheckerVerdictWithEvidence, Vec<CounterExample>) {
     let watch = Stopwatch::start();
     let mut verdict = find_downgraded_read(history, leases).map_or(CheckerVerdict::Valid, CheckerVerdict::Invalid);
     let mut tally = LinearizabilitySolverStats::default();
@@ -127,8 +127,9 @@ pub(crate) fn check_linearizability(
         let is_first = !matches!(verdict, CheckerVerdict::Invalid(_));
         verdict = verdict.most_severe(match decision.result {
             Linearizability::Yes => {
-                false_claims
-                    .extend(decision.witness_error.and_then(|refuted| false_order_claim(history, &ops, &refuted)));
+                false_claims.extend(
+                    decision.witness_error.and_then(|refuted| bad_revision_counterexample(history, &ops, &refuted)),
+                );
                 CheckerVerdict::Valid
             }
             Linearizability::No(shown) if is_first => {
@@ -147,7 +148,7 @@ pub(crate) fn check_linearizability(
         verdict = verdict.most_severe(CheckerVerdict::Unknown("there is nothing to check".to_owned()));
     }
     let checker = if leases { "lease" } else { "linearizable" };
-    (CheckerFinding { checker, verdict, evidence: tally.summary() }, false_claims)
+    (CheckerVerdictWithEvidence { checker, verdict, evidence: tally.summary() }, false_claims)
 }
 
 #[derive(Default)]
@@ -189,7 +190,7 @@ fn key_name<'a>(history: &'a OperationHistory, op: &RegisterOp) -> &'a str {
 }
 
 /// A key that is linearizable, but not in the order that its responses claim.
-fn false_order_claim(
+fn bad_revision_counterexample(
     history: &OperationHistory,
     ops: &[RegisterOp],
     refuted: &WitnessOrderError,
@@ -248,7 +249,7 @@ fn describe_violation(part: &[RegisterOp]) -> &'static str {
             Some(_) => {}
         }
     }
-    let reads = part.iter().filter(|op| matches!(op.step, RegisterStep::Read(_))).count();
+    let reads = part.iter().filter(|op| matches!(op.step, RegisterOpEffect::Read(_))).count();
     match (part.len() - reads, reads) {
         (_, 1) => "a read missed a write that had been acknowledged before it began",
         (_, 2..) => "these reads saw the key go back to what it had been before",
@@ -283,7 +284,7 @@ pub(crate) fn build_registers(history: &OperationHistory, evicts: bool) -> Vec<R
         let leased = operation.mode == lease || effective_read_mode(operation) == lease;
         register.has_lease_reads |= operation.ok_payload().is_some() && leased;
         let op = to_register_op(place, operation, &versions);
-        register.ops.extend(op.map(|op| if evicts { op.allowing_eviction() } else { op }));
+        register.ops.extend(op.map(|op| if evicts { op.treat_absence_as_eviction() } else { op }));
     }
     registers
 }
@@ -305,7 +306,7 @@ fn to_register_op(
         JepsenOpOutcome::Open(..) => (None, to_register_step(operation, None)?),
         JepsenOpOutcome::Fail(_, _, told) => {
             let response = told.as_deref()?;
-            (Some(response), failed_condition_step(operation, response, versions)?)
+            (Some(response), failed_cas_as_read_step(operation, response, versions)?)
         }
     };
     Some(RegisterOp {
@@ -321,16 +322,16 @@ fn to_register_op(
 
 /// What a failed condition observed, derived from the reported version. `None`: that version's
 /// value is unknown.
-fn failed_condition_step(
+fn failed_cas_as_read_step(
     operation: &JepsenClientOperation,
     response: &HistoryEventPayload,
     versions: &ValuesByVersion,
-) -> Option<RegisterStep> {
+) -> Option<RegisterOpEffect> {
     match response.revision {
-        None => Some(RegisterStep::Read(None)),
+        None => Some(RegisterOpEffect::Read(None)),
         Some(revision) => {
             let value = versions.get(&(operation.key?, revision))?;
-            Some(RegisterStep::Read(Some(*value)))
+            Some(RegisterOpEffect::Read(Some(*value)))
         }
     }
 }
@@ -353,20 +354,23 @@ fn values_by_version(history: &OperationHistory) -> ValuesByVersion {
     versions
 }
 
-fn to_register_step(operation: &JepsenClientOperation, response: Option<&HistoryEventPayload>) -> Option<RegisterStep> {
+fn to_register_step(
+    operation: &JepsenClientOperation,
+    response: Option<&HistoryEventPayload>,
+) -> Option<RegisterOpEffect> {
     match (operation.function, &operation.value) {
         (JepsenOpFunction::Read, _) if effective_read_mode(operation) != Some(ReadMode::Stale) => {
             match response?.value {
-                HistoryValue::Null => Some(RegisterStep::Read(None)),
-                HistoryValue::One(value) => Some(RegisterStep::Read(Some(value))),
+                HistoryValue::Null => Some(RegisterOpEffect::Read(None)),
+                HistoryValue::One(value) => Some(RegisterOpEffect::Read(Some(value))),
                 HistoryValue::Pair(..) | HistoryValue::Many(_) => None,
             }
         }
         (JepsenOpFunction::Write | JepsenOpFunction::Add, HistoryValue::One(value)) => {
-            Some(RegisterStep::Write(*value))
+            Some(RegisterOpEffect::Write(*value))
         }
-        (JepsenOpFunction::Cas, HistoryValue::Pair(old, new)) => Some(RegisterStep::Cas(*old, *new)),
-        (JepsenOpFunction::Delete, _) => Some(RegisterStep::Delete),
+        (JepsenOpFunction::Cas, HistoryValue::Pair(old, new)) => Some(RegisterOpEffect::Cas(*old, *new)),
+        (JepsenOpFunction::Delete, _) => Some(RegisterOpEffect::Delete),
         _ => None,
     }
 }
@@ -382,21 +386,21 @@ impl RegisterHistory {
         let lease = |op: &&RegisterOp| effective_read_mode(&history.operations[op.op_index]) == Some(ReadMode::Lease);
         let mut ops: Vec<RegisterOp> = self.ops.iter().filter(|op| leases || !lease(op)).copied().collect();
         if self.expires {
-            ops.retain(|op| op.step != RegisterStep::Read(None));
+            ops.retain(|op| op.step != RegisterOpEffect::Read(None));
             for op in &mut ops {
-                if let RegisterStep::Cas(None, new) = op.step {
-                    op.step = RegisterStep::Write(new);
+                if let RegisterOpEffect::Cas(None, new) = op.step {
+                    op.step = RegisterOpEffect::Write(new);
                 }
             }
         }
-        drop_unobserved_writes(&mut ops);
+        drop_unseen_indefinite_writes(&mut ops);
         ops
     }
 }
 
 /// Leaves out open writes, and open compare-and-swaps, whose values nobody saw.
-pub(crate) fn drop_unobserved_writes(ops: &mut Vec<RegisterOp>) {
-    if ops.iter().any(|op| matches!(op.step, RegisterStep::Refused(_))) {
+pub(crate) fn drop_unseen_indefinite_writes(ops: &mut Vec<RegisterOp>) {
+    if ops.iter().any(|op| matches!(op.step, RegisterOpEffect::Refused(_))) {
         return;
     }
     loop {
@@ -405,7 +409,7 @@ pub(crate) fn drop_unobserved_writes(ops: &mut Vec<RegisterOp>) {
         let before = ops.len();
         ops.retain(|op| {
             let unseen = op.written_value().is_some_and(|made| seen.binary_search(&made).is_err());
-            !(op.is_open() && unseen)
+            !(op.has_unknown_outcome() && unseen)
         });
         // Dropping one may leave the value that it expected unobserved.
         if ops.len() == before {
@@ -442,12 +446,12 @@ pub(crate) fn minimise_violation(
     let stopwatch = Stopwatch::start();
     let writers = ops.iter().enumerate().filter_map(|(i, op)| Some((op.written_value()?, i))).collect();
     let whole = HistoryMinimiser { ops, writers, budget, stopwatch };
-    let near = whole.with_dependencies((0..ops.len()).map(|i| hint.contains(&i)).collect());
+    let near = whole.with_observed_writes_kept((0..ops.len()).map(|i| hint.contains(&i)).collect());
     let all = vec![true; ops.len()];
     let mut kept = [near, all].into_iter().find(|kept| whole.is_illegal(kept))?;
     let mut piece = ops.len().div_ceil(2).max(1);
     let minimal = loop {
-        let progress = whole.drop_chunks(&mut kept, piece);
+        let progress = whole.drop_chunks_if_still_illegal(&mut kept, piece);
         if whole.is_out_of_time() {
             break false;
         }
@@ -473,7 +477,7 @@ struct HistoryMinimiser<'a> {
 
 impl HistoryMinimiser<'_> {
     /// Leaves out what it can, in pieces of this size; returns whether it could.
-    fn drop_chunks(&self, kept: &mut Vec<bool>, piece: usize) -> bool {
+    fn drop_chunks_if_still_illegal(&self, kept: &mut Vec<bool>, piece: usize) -> bool {
         let candidates: Vec<usize> = (0..kept.len()).filter(|&i| kept[i]).collect();
         let mut progress = false;
         for out in candidates.chunks(piece) {
@@ -482,7 +486,7 @@ impl HistoryMinimiser<'_> {
             }
             let mut fewer = kept.clone();
             out.iter().for_each(|&i| fewer[i] = false);
-            let fewer = self.with_dependencies(fewer);
+            let fewer = self.with_observed_writes_kept(fewer);
             if count_kept(&fewer) < count_kept(kept) && self.is_illegal(&fewer) {
                 *kept = fewer;
                 progress = true;
@@ -492,7 +496,7 @@ impl HistoryMinimiser<'_> {
     }
 
     /// Adds the operations that a subset needs to be valid evidence.
-    fn with_dependencies(&self, mut kept: Vec<bool>) -> Vec<bool> {
+    fn with_observed_writes_kept(&self, mut kept: Vec<bool>) -> Vec<bool> {
         let mut new: Vec<usize> = (0..kept.len()).filter(|&i| kept[i]).collect();
         while let Some(i) = new.pop() {
             let seen = self.ops[i].observed_value().flatten();
@@ -503,11 +507,11 @@ impl HistoryMinimiser<'_> {
                 new.push(maker);
             }
         }
-        self.add_deletions(&mut kept);
+        self.keep_deletes_explaining_misses(&mut kept);
         kept
     }
 
-    fn add_deletions(&self, kept: &mut [bool]) {
+    fn keep_deletes_explaining_misses(&self, kept: &mut [bool]) {
         let all = || self.ops.iter().enumerate();
         let mut writes: Vec<(u64, u64)> =
             all().filter(|&(i, op)| kept[i] && op.written_value().is_some()).map(|(_, op)| (op.end, op.call)).collect();
@@ -525,7 +529,7 @@ impl HistoryMinimiser<'_> {
                 (ended.checked_sub(1).map_or(0, |last| writes[last].1), op.end)
             })
             .collect();
-        for (i, op) in all().filter(|(_, op)| op.step == RegisterStep::Delete) {
+        for (i, op) in all().filter(|(_, op)| op.step == RegisterOpEffect::Delete) {
             let explains = |&(since, end): &(u64, u64)| since <= op.end && op.call < end;
             kept[i] |= absences.iter().any(explains);
         }

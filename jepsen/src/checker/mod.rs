@@ -58,7 +58,7 @@ use counter::check_counters;
 use coverage::{JepsenCoverageMinimums, check_coverage};
 use linearizable::{build_registers, check_linearizability};
 use set::check_set;
-use shards::{check_liveness, check_monotonic_time, check_replica_agreement, check_revision_claims};
+use shards::{check_liveness, check_replica_agreement, check_revision_claims, check_shard_progress_monotonic};
 use solvers::LinearizationSearchBudget;
 use stale::check_stale_reads;
 use ttl::check_ttl;
@@ -84,7 +84,7 @@ pub struct CounterExample {
 
 /// A verdict, and what it rests on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckerFinding {
+pub struct CheckerVerdictWithEvidence {
     pub checker: &'static str,
     pub verdict: CheckerVerdict,
     /// Supporting counts, for people.
@@ -160,7 +160,7 @@ impl Default for CheckerSettings {
 pub struct CheckerResults {
     /// The most severe verdict.
     pub verdict: CheckerVerdict,
-    pub findings: Vec<CheckerFinding>,
+    pub findings: Vec<CheckerVerdictWithEvidence>,
 }
 
 pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> CheckerResults {
@@ -188,7 +188,7 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
         findings.push(check_revision_claims(history, false_claims));
     }
     findings.extend(check_stale_reads(history, Duration::from_millis(settings.clock_allowance_ms), settings.evicts));
-    findings.extend(check_monotonic_time(history));
+    findings.extend(check_shard_progress_monotonic(history));
     findings.extend(check_ttl(history));
     findings.extend(check_counters(history));
     findings.extend(check_set(history));
@@ -218,7 +218,7 @@ impl CheckerResults {
     }
 }
 
-fn finding_json(history: &OperationHistory, finding: &CheckerFinding) -> Value {
+fn finding_json(history: &OperationHistory, finding: &CheckerVerdictWithEvidence) -> Value {
     let mut json = json!({
         "checker": finding.checker,
         "verdict": finding.verdict.as_str(),
@@ -262,7 +262,7 @@ fn operation_json(history: &OperationHistory, operation: &JepsenClientOperation)
     set("type", json!(operation.outcome.completion_type()));
     if let Some(response) = operation.ok_payload() {
         let whole = matches!(response.value, Seen::Many(_));
-        if operation.function.is_read() && !whole {
+        if operation.function.returns_value() && !whole {
             json["value"] = json!(response.value);
         }
         let facts = [

@@ -2,7 +2,7 @@
 
 /// What an operation does to a register, and what it saw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RegisterStep {
+pub(crate) enum RegisterOpEffect {
     Read(Option<u64>),
     Write(u64),
     /// Saw the first value, or none, and stored the second.
@@ -21,7 +21,7 @@ pub(crate) struct RegisterOp {
     pub(crate) call: u64,
     /// The event index of its completion; `u64::MAX` if it is open.
     pub(crate) end: u64,
-    pub(crate) step: RegisterStep,
+    pub(crate) step: RegisterOpEffect,
     /// The version of the value that was read, or that was made.
     pub(crate) revision: Option<u64>,
     /// The shard's count of mutations as of the response.
@@ -32,7 +32,7 @@ pub(crate) struct RegisterOp {
 
 impl RegisterOp {
     /// It may still take effect.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn has_unknown_outcome(&self) -> bool {
         self.end == u64::MAX
     }
 
@@ -41,36 +41,36 @@ impl RegisterOp {
     }
 
     /// Returns the equivalent step when keys may be evicted.
-    pub(crate) fn allowing_eviction(self) -> Self {
+    pub(crate) fn treat_absence_as_eviction(self) -> Self {
         let step = match self.step {
-            RegisterStep::Read(None) => RegisterStep::Delete,
-            RegisterStep::Cas(None, new) => RegisterStep::Write(new),
-            step @ (RegisterStep::Read(Some(_))
-            | RegisterStep::Write(_)
-            | RegisterStep::Cas(Some(_), _)
-            | RegisterStep::Delete
-            | RegisterStep::Refused(_)) => step,
+            RegisterOpEffect::Read(None) => RegisterOpEffect::Delete,
+            RegisterOpEffect::Cas(None, new) => RegisterOpEffect::Write(new),
+            step @ (RegisterOpEffect::Read(Some(_))
+            | RegisterOpEffect::Write(_)
+            | RegisterOpEffect::Cas(Some(_), _)
+            | RegisterOpEffect::Delete
+            | RegisterOpEffect::Refused(_)) => step,
         };
         Self { step, ..self }
     }
 
     pub(crate) fn written_value(&self) -> Option<u64> {
         match self.step {
-            RegisterStep::Write(new) | RegisterStep::Cas(_, new) => Some(new),
-            RegisterStep::Read(_) | RegisterStep::Delete | RegisterStep::Refused(_) => None,
+            RegisterOpEffect::Write(new) | RegisterOpEffect::Cas(_, new) => Some(new),
+            RegisterOpEffect::Read(_) | RegisterOpEffect::Delete | RegisterOpEffect::Refused(_) => None,
         }
     }
 
     /// `Some(None)`: it saw that there was no value.
     pub(crate) fn observed_value(&self) -> Option<Option<u64>> {
         match self.step {
-            RegisterStep::Read(seen) | RegisterStep::Cas(seen, _) => Some(seen),
-            RegisterStep::Write(_) | RegisterStep::Delete | RegisterStep::Refused(_) => None,
+            RegisterOpEffect::Read(seen) | RegisterOpEffect::Cas(seen, _) => Some(seen),
+            RegisterOpEffect::Write(_) | RegisterOpEffect::Delete | RegisterOpEffect::Refused(_) => None,
         }
     }
 }
 
-impl RegisterStep {
+impl RegisterOpEffect {
     /// Returns what is in the register after the step, if it can be taken in this state.
     pub(crate) fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {

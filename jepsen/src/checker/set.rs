@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
     HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory, ReadMode,
 };
@@ -62,7 +62,7 @@ struct SetReadPageBounds {
 
 type SetElementsByValue<'h> = BTreeMap<u64, SetElementHistory<'h>>;
 
-pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerFinding> {
+pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
     let mut elements = collect_elements(history);
     let readings = collect_reads(history);
     if elements.is_empty() && readings.is_empty() {
@@ -103,11 +103,11 @@ pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerFinding> {
             }
         }
     }
-    let (verdict, wrong) = add_missing_elements(history, &elements, verdict);
+    let (verdict, wrong) = judge_lost_and_stale_elements(history, &elements, verdict);
     let pages = readings.iter().filter(|reading| reading.page.is_some()).count();
     let evidence =
         format!("{} elements, {} readings, {pages} pages of lists{wrong}", elements.len(), readings.len() - pages);
-    Some(CheckerFinding { checker: "set", verdict, evidence })
+    Some(CheckerVerdictWithEvidence { checker: "set", verdict, evidence })
 }
 
 fn collect_elements(history: &OperationHistory) -> SetElementsByValue<'_> {
@@ -134,7 +134,7 @@ fn collect_reads(history: &OperationHistory) -> Vec<SetWorkloadRead<'_>> {
     // Per client: the element after which its last page was empty, and since when.
     let mut empty: BTreeMap<u64, (Option<u64>, u64)> = BTreeMap::new();
     for (op_index, operation) in history.operations.iter().enumerate() {
-        let Some((end, seen)) = fresh_read_result(operation) else { continue };
+        let Some((end, seen)) = non_stale_set_read_result(operation) else { continue };
         let call = operation.call.index;
         let mut one = SetWorkloadRead { op_index, call, end, seen, since: call, page: None };
         if operation.function == JepsenOpFunction::List {
@@ -160,7 +160,7 @@ fn collect_reads(history: &OperationHistory) -> Vec<SetWorkloadRead<'_>> {
     readings
 }
 
-fn fresh_read_result(operation: &JepsenClientOperation) -> Option<(u64, &[u64])> {
+fn non_stale_set_read_result(operation: &JepsenClientOperation) -> Option<(u64, &[u64])> {
     let is_fresh = effective_read_mode(operation) != Some(ReadMode::Stale);
     match (&operation.outcome, operation.function) {
         (JepsenOpOutcome::Ok(end, response), JepsenOpFunction::ReadAll | JepsenOpFunction::List) if is_fresh => {
@@ -232,7 +232,7 @@ fn unexpected_element_violation(
 }
 
 /// Adds the elements that reads missed to the verdict, and summarizes them.
-fn add_missing_elements(
+fn judge_lost_and_stale_elements(
     history: &OperationHistory,
     elements: &SetElementsByValue<'_>,
     mut verdict: CheckerVerdict,

@@ -1,13 +1,13 @@
-//! Per-shard checkers: revisions and counts ([`check_revision_claims`]), time ([`check_monotonic_time`]), replica
+//! Per-shard checkers: revisions and counts ([`check_revision_claims`]), time ([`check_shard_progress_monotonic`]), replica
 //! convergence ([`check_replica_agreement`]), and recovery after healing ([`check_liveness`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
-    HistoryEventPayload, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
+    HistoryEventPayload, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTermAndLeader,
     OperationHistory, ReadMode,
 };
 
@@ -23,7 +23,10 @@ use crate::history::{
 /// 4. a failed compare-and-swap reports a version other than the expected one.
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
-pub(crate) fn check_revision_claims(history: &OperationHistory, false_claims: Vec<CounterExample>) -> CheckerFinding {
+pub(crate) fn check_revision_claims(
+    history: &OperationHistory,
+    false_claims: Vec<CounterExample>,
+) -> CheckerVerdictWithEvidence {
     use JepsenOpFunction::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
     let mut mutations: BTreeMap<(u32, u64), usize> = BTreeMap::new();
     let mut found = false_claims;
@@ -63,7 +66,7 @@ pub(crate) fn check_revision_claims(history: &OperationHistory, false_claims: Ve
         None => CheckerVerdict::Valid,
     };
     let wrong = if count == 0 { String::new() } else { format!("; wrong: {count}") };
-    CheckerFinding { checker: "certificate", verdict, evidence: format!("{claims} revisions{wrong}") }
+    CheckerVerdictWithEvidence { checker: "certificate", verdict, evidence: format!("{claims} revisions{wrong}") }
 }
 
 /// The version that a compare-and-swap expected; `None`: no key. If unspecified, a version that
@@ -79,25 +82,25 @@ fn expected_version(operation: &JepsenClientOperation) -> Option<u64> {
 
 /// The highest values reported so far, and by which operation.
 #[derive(Clone, Copy, Debug, Default)]
-struct MaxObservedShardProgress {
+struct MaxSeenAppliedAndLogTime {
     applied: Option<(u64, usize)>,
     log_time_ms: Option<(u64, usize)>,
 }
 
-struct ReportedShardPosition {
+struct ShardAppliedCountAndTime {
     shard: u32,
     applied: Option<u64>,
     log_time_ms: Option<u64>,
 }
 
 /// Returns what a response reports of its shard; for a page of a list, of each of its shards.
-fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = ReportedShardPosition> {
+fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = ShardAppliedCountAndTime> {
     let (applied, log_time_ms) = (response.applied, response.log_time_ms);
     let one = response.shard.filter(|_| applied.is_some() || log_time_ms.is_some());
-    let one = one.map(|shard| ReportedShardPosition { shard, applied, log_time_ms });
+    let one = one.map(|shard| ShardAppliedCountAndTime { shard, applied, log_time_ms });
     let listed = response.page.iter().flat_map(|page| &page.shards);
     let listed =
-        listed.map(|&(shard, applied)| ReportedShardPosition { shard, applied: Some(applied), log_time_ms: None });
+        listed.map(|&(shard, applied)| ShardAppliedCountAndTime { shard, applied: Some(applied), log_time_ms: None });
     one.into_iter().chain(listed)
 }
 
@@ -112,7 +115,7 @@ fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = Re
 /// It relies on answers naming their shard, and on nothing else.
 ///
 /// Checks all answers that name their shard.
-pub(crate) fn check_monotonic_time(history: &OperationHistory) -> Option<CheckerFinding> {
+pub(crate) fn check_shard_progress_monotonic(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
     // The beginnings and ends of answered operations, in their order; an operation by its place.
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (place, operation) in history.operations.iter().enumerate() {
@@ -123,13 +126,13 @@ pub(crate) fn check_monotonic_time(history: &OperationHistory) -> Option<Checker
         }
     }
     events.sort_unstable();
-    let mut highest: BTreeMap<u32, MaxObservedShardProgress> = BTreeMap::new();
-    let mut floors: BTreeMap<(usize, u32), MaxObservedShardProgress> = BTreeMap::new();
+    let mut highest: BTreeMap<u32, MaxSeenAppliedAndLogTime> = BTreeMap::new();
+    let mut floors: BTreeMap<(usize, u32), MaxSeenAppliedAndLogTime> = BTreeMap::new();
     let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     for (_, is_call, place) in events {
         let Some((_, response)) = history.operations[place].response() else { continue };
         count += usize::from(!is_call);
-        for ReportedShardPosition { shard, applied, log_time_ms } in reported_positions(response) {
+        for ShardAppliedCountAndTime { shard, applied, log_time_ms } in reported_positions(response) {
             let highest = highest.entry(shard).or_default();
             if is_call {
                 floors.insert((place, shard), *highest);
@@ -151,11 +154,11 @@ pub(crate) fn check_monotonic_time(history: &OperationHistory) -> Option<Checker
     }
     let shards = highest.len();
     let evidence = format!("{count} answers of {shards} shards");
-    (count != 0).then_some(CheckerFinding { checker: "monotonic", verdict, evidence })
+    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "monotonic", verdict, evidence })
 }
 
 /// By node: the entry's term and the state hash.
-type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTerm, &'a str)>;
+type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTermAndLeader, &'a str)>;
 
 /// Do replicas of a shard that applied the same entries have the same state?
 ///
@@ -168,7 +171,7 @@ type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTerm, &'a str)>;
 /// verdict is unknown.
 ///
 /// Checks all comparisons, if there are some.
-pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<CheckerFinding> {
+pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
     let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
     let healed = healings.map(|event| event.index).max();
     // By shard and entry.
@@ -222,7 +225,7 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
     }
     let evidence = format!("{count} comparisons, of {} replicas in the end", compared.len());
     let is_any = !history.comparisons.is_empty();
-    is_any.then_some(CheckerFinding { checker: "replicas", verdict, evidence })
+    is_any.then_some(CheckerVerdictWithEvidence { checker: "replicas", verdict, evidence })
 }
 
 /// Does every shard serve again once everything is healed?
@@ -232,14 +235,14 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
 /// the verdict is unknown.
 ///
 /// Checks what came after the last heal, if anything was broken.
-pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerFinding> {
+pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerVerdictWithEvidence> {
     if history.faults.is_empty() {
         return None;
     }
     let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
     let Some(healed_ns) = healings.map(|event| event.time_ns).max() else {
         let verdict = CheckerVerdict::Unknown("nothing was healed".to_owned());
-        return Some(CheckerFinding { checker: "liveness", verdict, evidence: String::new() });
+        return Some(CheckerVerdictWithEvidence { checker: "liveness", verdict, evidence: String::new() });
     };
     // Of each shard: when it answered first after the heal.
     let mut shards: BTreeMap<u32, Option<u64>> = BTreeMap::new();
@@ -274,5 +277,5 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
     }
     let slowest_ms = slowest_ns / 1_000_000;
     let evidence = format!("{} shards, the slowest after {slowest_ms} ms", shards.len());
-    Some(CheckerFinding { checker: "liveness", verdict, evidence })
+    Some(CheckerVerdictWithEvidence { checker: "liveness", verdict, evidence })
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use crate::checker::op::{RegisterOp, RegisterStep};
+use crate::checker::op::{RegisterOp, RegisterOpEffect};
 use crate::history::Stopwatch;
 
 /// Why a claimed order is not a proof. Operations are indexes into the input.
@@ -83,11 +83,11 @@ fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(WitnessOrderSortKey, usi
     let mut versions: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
     let mut order = Vec::with_capacity(ops.len());
     for (i, op) in ops.iter().enumerate() {
-        if op.is_open() {
+        if op.has_unknown_outcome() {
             continue;
         }
         order.push((claimed_position(op).ok_or(WitnessOrderError::NoVersions(i))?, i));
-        let value = if let RegisterStep::Read(seen) = op.step { seen } else { op.written_value() };
+        let value = if let RegisterOpEffect::Read(seen) = op.step { seen } else { op.written_value() };
         let Some(value) = value else { continue };
         let version = op.revision.ok_or(WitnessOrderError::NoVersions(i))?;
         let (known, by) = *versions.entry(value).or_insert((version, i));
@@ -95,7 +95,7 @@ fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(WitnessOrderSortKey, usi
             return Err(WitnessOrderError::VersionMismatch(by, i));
         }
     }
-    for (i, op) in ops.iter().enumerate().filter(|(_, op)| op.is_open()) {
+    for (i, op) in ops.iter().enumerate().filter(|(_, op)| op.has_unknown_outcome()) {
         if let Some((version, _)) = op.written_value().and_then(|value| versions.get(&value)) {
             order.push(((*version, 0, 0, op.call), i));
         }
@@ -106,14 +106,14 @@ fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(WitnessOrderSortKey, usi
 fn claimed_position(op: &RegisterOp) -> Option<WitnessOrderSortKey> {
     let log_time_ms = op.log_time_ms.unwrap_or_default();
     match op.step {
-        RegisterStep::Write(_) | RegisterStep::Cas(..) => Some((op.revision?, 0, 0, op.call)),
-        RegisterStep::Delete => match op.revision {
+        RegisterOpEffect::Write(_) | RegisterOpEffect::Cas(..) => Some((op.revision?, 0, 0, op.call)),
+        RegisterOpEffect::Delete => match op.revision {
             Some(revision) => Some((revision, 0, 1, op.call)),
             // It found nothing, so it mutated nothing.
             None => Some((op.applied?, log_time_ms, 2, op.call)),
         },
-        RegisterStep::Read(_) => Some((op.applied?, log_time_ms, 2, op.call)),
-        RegisterStep::Refused(_) => None,
+        RegisterOpEffect::Read(_) => Some((op.applied?, log_time_ms, 2, op.call)),
+        RegisterOpEffect::Refused(_) => None,
     }
 }
 
@@ -153,12 +153,12 @@ impl WitnessOrderReplay<'_> {
         let Some(next) = op.step.apply(value) else {
             return Err(WitnessOrderError::Illegal(i, self.last_mutation));
         };
-        if let (RegisterStep::Read(Some(_)), Some((_, version))) = (op.step, self.state)
+        if let (RegisterOpEffect::Read(Some(_)), Some((_, version))) = (op.step, self.state)
             && op.revision != Some(version)
         {
             return Err(WitnessOrderError::Illegal(i, self.last_mutation));
         }
-        if !matches!(op.step, RegisterStep::Read(_)) {
+        if !matches!(op.step, RegisterOpEffect::Read(_)) {
             self.state = next.map(|value| (value, count));
             self.last_mutation = Some(i);
         }
@@ -177,7 +177,7 @@ pub(crate) enum ZoneLinearizabilityResult {
 
 /// A write and the reads that saw its value.
 #[derive(Clone, Copy, Debug)]
-struct WriteWithReaders {
+struct WriteReadZoneBounds {
     /// The write; `None` for the absence at the beginning.
     write: Option<usize>,
     /// The operation that ended first, and where.
@@ -186,15 +186,15 @@ struct WriteWithReaders {
     last_call: (u64, Option<usize>),
 }
 
-impl WriteWithReaders {
+impl WriteReadZoneBounds {
     fn from_write(i: usize, op: &RegisterOp) -> Self {
-        let (end, call) = (shifted_index(op.end), shifted_index(op.call));
+        let (end, call) = (saturating_plus_one(op.end), saturating_plus_one(op.call));
         Self { write: Some(i), first_end: (end, Some(i)), last_call: (call, Some(i)) }
     }
 
     fn add_read(&mut self, i: usize, op: &RegisterOp) {
-        self.first_end = self.first_end.min((shifted_index(op.end), Some(i)));
-        self.last_call = self.last_call.max((shifted_index(op.call), Some(i)));
+        self.first_end = self.first_end.min((saturating_plus_one(op.end), Some(i)));
+        self.last_call = self.last_call.max((saturating_plus_one(op.call), Some(i)));
     }
 
     fn is_forward_zone(&self) -> bool {
@@ -207,7 +207,7 @@ impl WriteWithReaders {
 }
 
 /// A shifted event index: 0 is before the first event.
-fn shifted_index(place: u64) -> u64 {
+fn saturating_plus_one(place: u64) -> u64 {
     place.saturating_add(1)
 }
 
@@ -226,7 +226,7 @@ fn shifted_index(place: u64) -> u64 {
 /// The history is linearizable just if no read ended before its write began, no two forward zones
 /// overlap, and no backward zone lies inside a forward one. The absence at the beginning is a value
 /// that was written before everything. A write that never ended counts as ending never, and is left
-/// out if nobody saw its value ([`super::linearizable::drop_unobserved_writes`]).
+/// out if nobody saw its value ([`super::linearizable::drop_unseen_indefinite_writes`]).
 ///
 /// It relies on unique values and on nothing that a server says but the values. Compare-and-swap and
 /// deletions are beyond it.
@@ -234,23 +234,23 @@ fn shifted_index(place: u64) -> u64 {
 /// Decides a register that is absent at first.
 pub(crate) fn check_by_zones(ops: &[RegisterOp]) -> ZoneLinearizabilityResult {
     // Before everything, and absent.
-    let absent = WriteWithReaders { write: None, first_end: (0, None), last_call: (0, None) };
+    let absent = WriteReadZoneBounds { write: None, first_end: (0, None), last_call: (0, None) };
     let mut clusters = BTreeMap::from([(None, absent)]);
     for (i, op) in ops.iter().enumerate() {
         match op.step {
-            RegisterStep::Write(value) => {
-                if clusters.insert(Some(value), WriteWithReaders::from_write(i, op)).is_some() {
+            RegisterOpEffect::Write(value) => {
+                if clusters.insert(Some(value), WriteReadZoneBounds::from_write(i, op)).is_some() {
                     return ZoneLinearizabilityResult::NotApplicable;
                 }
             }
-            RegisterStep::Read(_) => {}
-            RegisterStep::Cas(..) | RegisterStep::Delete | RegisterStep::Refused(_) => {
+            RegisterOpEffect::Read(_) => {}
+            RegisterOpEffect::Cas(..) | RegisterOpEffect::Delete | RegisterOpEffect::Refused(_) => {
                 return ZoneLinearizabilityResult::NotApplicable;
             }
         }
     }
     for (i, op) in ops.iter().enumerate() {
-        let RegisterStep::Read(seen) = op.step else { continue };
+        let RegisterOpEffect::Read(seen) = op.step else { continue };
         let Some(cluster) = clusters.get_mut(&seen) else { return ZoneLinearizabilityResult::Illegal(vec![i]) };
         if let Some(write) = cluster.write.filter(|&write| op.end < ops[write].call) {
             return ZoneLinearizabilityResult::Illegal(vec![write, i]);
@@ -266,8 +266,9 @@ pub(crate) fn check_by_zones(ops: &[RegisterOp]) -> ZoneLinearizabilityResult {
 }
 
 /// Returns two clusters that cannot both be contiguous.
-fn find_conflicting_zones(clusters: Vec<WriteWithReaders>) -> Option<(WriteWithReaders, WriteWithReaders)> {
-    let (mut forward, backward): (Vec<_>, Vec<_>) = clusters.into_iter().partition(WriteWithReaders::is_forward_zone);
+fn find_conflicting_zones(clusters: Vec<WriteReadZoneBounds>) -> Option<(WriteReadZoneBounds, WriteReadZoneBounds)> {
+    let (mut forward, backward): (Vec<_>, Vec<_>) =
+        clusters.into_iter().partition(WriteReadZoneBounds::is_forward_zone);
     forward.sort_unstable_by_key(|cluster| cluster.first_end.0);
     let overlap = forward.windows(2).find(|two| two[1].first_end.0 < two[0].last_call.0);
     if let Some(two) = overlap {
@@ -386,7 +387,7 @@ struct LinearizationSearch<'a> {
 impl<'a> LinearizationSearch<'a> {
     fn new(ops: &'a [RegisterOp]) -> Self {
         let mut by_call: Vec<usize> = (0..ops.len()).collect();
-        by_call.sort_unstable_by_key(|&op| (ops[op].is_open(), ops[op].call));
+        by_call.sort_unstable_by_key(|&op| (ops[op].has_unknown_outcome(), ops[op].call));
         let mut numbers = vec![0; ops.len()];
         for (number, &op) in by_call.iter().enumerate() {
             numbers[op] = number;
@@ -394,7 +395,7 @@ impl<'a> LinearizationSearch<'a> {
         let mut events: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * ops.len());
         for (i, op) in ops.iter().enumerate() {
             events.push((op.call, true, i));
-            if !op.is_open() {
+            if !op.has_unknown_outcome() {
                 events.push((op.end, false, i));
             }
         }
@@ -409,7 +410,7 @@ impl<'a> LinearizationSearch<'a> {
         Self {
             ops,
             numbers,
-            ended: ops.iter().filter(|op| !op.is_open()).count(),
+            ended: ops.iter().filter(|op| !op.has_unknown_outcome()).count(),
             ended_ordered: 0,
             head: if entries.is_empty() { NO_ENTRY } else { 0 },
             cursor: if entries.is_empty() { NO_ENTRY } else { 0 },

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
     HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory, ReadMode,
 };
@@ -67,7 +67,7 @@ pub(crate) fn check_stale_reads(
     history: &OperationHistory,
     allowance: Duration,
     evicts: bool,
-) -> Option<CheckerFinding> {
+) -> Option<CheckerVerdictWithEvidence> {
     let mutations = StaleCheckerWriteIndex { evicts, ..StaleCheckerWriteIndex::from_history(history) };
     let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     let (mut ageless, mut unchecked) = (0_usize, 0_usize);
@@ -97,7 +97,7 @@ pub(crate) fn check_stale_reads(
         "{count} stale answers, with {allowance_ms} ms for clocks; {unchecked} absences that a \
          deletion or a ttl may explain"
     );
-    (count != 0).then_some(CheckerFinding { checker: "stale", verdict, evidence })
+    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "stale", verdict, evidence })
 }
 
 impl StaleCheckerWriteIndex {
@@ -138,7 +138,7 @@ impl StaleCheckerWriteIndex {
     }
 
     fn find_future_read(&self, history: &OperationHistory, place: usize) -> Option<CounterExample> {
-        let (key, value, operation) = observed_value(history, place)?;
+        let (key, value, operation) = read_key_value_and_op(history, place)?;
         let value = value?;
         let Some(&maker) = self.writers.get(&(key, value)) else {
             let why = "a value was read that nobody wrote".to_owned();
@@ -150,7 +150,7 @@ impl StaleCheckerWriteIndex {
     }
 
     fn find_too_stale_read(&self, history: &OperationHistory, place: usize, since_ns: u64) -> Option<CounterExample> {
-        let (key, value, operation) = observed_value(history, place)?;
+        let (key, value, operation) = read_key_value_and_op(history, place)?;
         let response = operation.ok_payload()?;
         let admitted = response.staleness_ms.unwrap_or_default();
         let missed = |other: usize| {
@@ -182,7 +182,7 @@ impl StaleCheckerWriteIndex {
 
     /// Whether an absence cannot be judged, given what the response promises.
     fn is_miss_undecidable(&self, history: &OperationHistory, place: usize, since_ns: u64) -> bool {
-        let Some((key, None, operation)) = observed_value(history, place) else { return false };
+        let Some((key, None, operation)) = read_key_value_and_op(history, place) else { return false };
         let Some(done) = self.keys.get(&key) else { return false };
         let by_then = done.partition_point(|done| done.end_ns < since_ns);
         matches!(self.classify_miss(key, operation, &done[..by_then]), StaleReadMissVerdict::Undecided)
@@ -216,7 +216,7 @@ impl StaleCheckerWriteIndex {
     }
 }
 
-fn observed_value(
+fn read_key_value_and_op(
     history: &OperationHistory,
     place: usize,
 ) -> Option<(HistoryKeyId, Option<u64>, &JepsenClientOperation)> {

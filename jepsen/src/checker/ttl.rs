@@ -21,7 +21,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
     HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
 };
@@ -69,7 +69,7 @@ enum TtlMissVerdict {
 }
 
 /// Checks all keys that were written with a time to live.
-pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
+pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
     let mut keys: BTreeMap<HistoryKeyId, KeyTtlHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         if let Some(id) = operation.key {
@@ -83,7 +83,7 @@ pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
     for key in keys.values_mut() {
         key.reads.sort_unstable();
         reads += key.reads.len();
-        expired += key.reads.iter().filter(|seen| key.has_expired(seen)).count();
+        expired += key.reads.iter().filter(|seen| key.is_miss_after_deadline(seen)).count();
         let absent = key.reads.iter().filter(|seen| seen.2.is_none() && key.last_mutation_as_of(seen).is_some());
         for seen in absent {
             absences += 1;
@@ -106,7 +106,7 @@ pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
         "{reads} reads of {count} keys, {expired} of them past a deadline; of {absences} absences \
          {unchecked} not checked, for an operation of unknown outcome may explain them"
     );
-    (count != 0).then_some(CheckerFinding { checker: "ttl", verdict, evidence })
+    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "ttl", verdict, evidence })
 }
 
 impl KeyTtlHistory {
@@ -117,7 +117,7 @@ impl KeyTtlHistory {
         let response = match &operation.outcome {
             JepsenOpOutcome::Ok(_, response) => response,
             JepsenOpOutcome::Open(..) => {
-                let ttl_ms = effective_ttl_ms(operation);
+                let ttl_ms = mutation_ttl_or_zero_if_delete(operation);
                 let call = operation.call.index;
                 self.open.extend(ttl_ms.map(|ttl_ms| IndeterminateMutation { call, ttl_ms }));
                 return;
@@ -166,7 +166,7 @@ impl KeyTtlHistory {
         self.mutations.range(..=applied).next_back().map(|(_, stored)| stored)
     }
 
-    fn has_expired(&self, seen: &TtlReadObservation) -> bool {
+    fn is_miss_after_deadline(&self, seen: &TtlReadObservation) -> bool {
         let deadline_ms = self.last_mutation_as_of(seen).and_then(|stored| stored.deadline_ms);
         seen.2.is_none() && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= seen.1)
     }
@@ -226,7 +226,7 @@ impl KeyTtlHistory {
 }
 
 /// The TTL of a mutation's result. `None`: no TTL, or a read.
-fn effective_ttl_ms(operation: &JepsenClientOperation) -> Option<u64> {
+fn mutation_ttl_or_zero_if_delete(operation: &JepsenClientOperation) -> Option<u64> {
     let is_read = operation.function == JepsenOpFunction::Read;
     let lasts_ms = if operation.function == JepsenOpFunction::Delete { Some(0) } else { operation.ttl_ms };
     lasts_ms.filter(|_| !is_read)

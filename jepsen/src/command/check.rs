@@ -49,7 +49,7 @@ impl JepsenCheckCliArgs {
 
 /// Checks the history in the folder of a run, writes and prints what was found, and returns it.
 pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<CheckerVerdict, JepsenError> {
-    let (history, settings, results) = check_run_folder(dir)?;
+    let (history, settings, results) = check_run_and_write_reports(dir)?;
     if globals.output == OutputFormat::Json {
         print_stdout(&results.to_json(&history, &settings).to_string());
     } else {
@@ -65,7 +65,9 @@ pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<
 }
 
 /// Checks the history in the folder of a run. Nothing of an earlier checking is left if it fails.
-pub(crate) fn check_run_folder(dir: &Path) -> Result<(OperationHistory, CheckerSettings, CheckerResults), JepsenError> {
+pub(crate) fn check_run_and_write_reports(
+    dir: &Path,
+) -> Result<(OperationHistory, CheckerSettings, CheckerResults), JepsenError> {
     remove_old_results(dir)?;
     let history = read_history(dir)?;
     let settings = read_json_or_default(dir, folder::SETTINGS_FILE)?;
@@ -272,7 +274,7 @@ fn format_edn_event(
 ) -> String {
     let function = operation.function.as_str();
     let response = operation.ok_payload().filter(|_| kind == "ok");
-    let reads = operation.function.is_read();
+    let reads = operation.function.returns_value();
     let value = response.filter(|_| reads).map_or(&operation.value, |response| &response.value);
     let mut line = format!(
         "{{:index {}, :time {}, :process {}, :type :{kind}, :f :{function}, :value {}",

@@ -134,7 +134,7 @@ pub(crate) fn print_stdout(text: &str) {
 mod tests {
     use std::fs;
 
-    use steadfast_cli::command::tool::ExternalToolCliArgs;
+    use steadfast_cli::command::tool::ToolSubcommandAndGlobalArgs;
 
     use super::check::{check_and_write_results, format_results, history_to_edn, read_history, verdict_exit_code};
     use super::*;
@@ -246,7 +246,7 @@ mod tests {
             put(folder::HISTORY_FILE, LINES);
             earlier.iter().for_each(|name| put(name, "green"));
             put(broken, text);
-            check::check_run_folder(dir.path()).expect_err("it means nothing");
+            check::check_run_and_write_reports(dir.path()).expect_err("it means nothing");
             assert!(earlier.iter().all(|name| !dir.path().join(name).exists()), "{broken}");
             put(folder::SETTINGS_FILE, "{}");
         }
@@ -296,7 +296,7 @@ mod tests {
         for name in [folder::HISTORY_FILE, folder::SETTINGS_FILE, folder::RUN_FILE] {
             fs::copy(format!("{kept}/{name}"), dir.path().join(name)).expect("it is kept");
         }
-        let (_, _, results) = check::check_run_folder(dir.path()).expect("it is checked");
+        let (_, _, results) = check::check_run_and_write_reports(dir.path()).expect("it is checked");
         for finding in &results.findings {
             let expected = match finding.checker {
                 "replicas" => "with no other in the end, such as that of shard 1 on n2",
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn help_of_every_command_has_examples_that_parse() {
-        let line = <ExternalToolCliArgs<JepsenCommand> as clap::CommandFactory>::command();
+        let line = <ToolSubcommandAndGlobalArgs<JepsenCommand> as clap::CommandFactory>::command();
         let mut helps = vec![HELP.to_owned()];
         for command in line.get_subcommands().filter(|it| it.get_name() != "help") {
             helps.push(command.get_long_about().map(ToString::to_string).unwrap_or_default());

@@ -20,7 +20,7 @@ use crate::mutants::{
     CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
 };
 use crate::nemesis::FaultKind;
-use crate::probe::HarnessSetup;
+use crate::probe::ProbedHostAndServerBinary;
 use crate::run::{self, TestRunOptions, TestRunOutcome};
 
 /// The fault-free time before the first fault.
@@ -42,7 +42,7 @@ pub(crate) struct MutantRunResult {
 
 impl MutantScenario {
     /// Returns the unsupported faults, and why.
-    pub(crate) fn why_unsupported(&self, setup: &HarnessSetup) -> Option<String> {
+    pub(crate) fn why_unsupported(&self, setup: &ProbedHostAndServerBinary) -> Option<String> {
         let kinds = self.fault_schedule(NODES, 0).fault_kinds();
         kinds
             .into_iter()
@@ -52,7 +52,7 @@ impl MutantScenario {
     /// Runs it once, with mutant or unmodified nodes. A run that does not end catches nothing.
     async fn run_once(
         &self,
-        setup: &HarnessSetup,
+        setup: &ProbedHostAndServerBinary,
         mutant: bool,
         seed: u64,
         folder: &Path,
@@ -65,7 +65,7 @@ impl MutantScenario {
         Ok(MutantRunResult { took_s: began.elapsed().as_secs_f64(), ..found })
     }
 
-    fn run_options(&self, setup: &HarnessSetup, mutant: bool, seed: u64, folder: &Path) -> TestRunOptions {
+    fn run_options(&self, setup: &ProbedHostAndServerBinary, mutant: bool, seed: u64, folder: &Path) -> TestRunOptions {
         let schedule = self.fault_schedule(NODES, seed);
         let named = mutant.then_some((MUTANT_ENV_VAR, self.mutant));
         let environment = self.settings.iter().copied().chain(named);
@@ -79,7 +79,7 @@ impl MutantScenario {
             fault_free_start: FAULT_FREE_START,
             // A journal that commits by itself would save what nobody synced.
             journal_commit_s: (setup.environment == JepsenEnvironmentKind::Netns).then_some(300),
-            schedule: Some(schedule),
+            given_or_generated_schedule: Some(schedule),
             ..TestRunOptions::new(setup.clone(), self.workload, seed, folder.to_owned())
         }
     }
@@ -88,7 +88,7 @@ impl MutantScenario {
 impl MutantRunResult {
     /// Checks a run as `jepsen run` does: with its own settings, including its end marker.
     pub(crate) fn from_run_folder(folder: &Path, outcome: &TestRunOutcome) -> Result<Self, JepsenError> {
-        let (_, _, results) = check::check_run_folder(folder)?;
+        let (_, _, results) = check::check_run_and_write_reports(folder)?;
         let by = detected_violations(&results, outcome);
         let green = by.is_empty() && results.verdict == CheckerVerdict::Valid;
         let unknown = match results.verdict {
@@ -190,7 +190,7 @@ impl MutantsCliArgs {
         let folder = super::run::create_run_folder(self.dir.as_deref(), "mutants", self.seed)
             .map_err(JepsenError::InvalidOptions)?;
         print_stderr(&format!("seed {}, in {}", self.seed, folder.display()));
-        let rows = run_interruptibly(async { Ok(self.test_all_mutants(&setup, &folder).await) })?;
+        let rows = run_interruptibly(async { Ok(self.run_mutants_and_controls(&setup, &folder).await) })?;
         let text = serde_json::to_vec_pretty(&json!({ "rows": rows })).expect("it becomes JSON");
         check::write_file(folder.join("mutants.json"), &text)?;
         if globals.output == OutputFormat::Json {
@@ -202,7 +202,7 @@ impl MutantsCliArgs {
         Ok(mutants_exit_code(&rows))
     }
 
-    async fn test_all_mutants(&self, setup: &HarnessSetup, folder: &Path) -> Vec<MutantReportRow> {
+    async fn run_mutants_and_controls(&self, setup: &ProbedHostAndServerBinary, folder: &Path) -> Vec<MutantReportRow> {
         let meant = |name: &str| self.id.is_empty() || self.id.iter().any(|id| id == name);
         let mut seed = self.seed;
         let mut rows = Vec::new();
@@ -218,7 +218,7 @@ impl MutantsCliArgs {
         }
         let usable = cells.iter().filter(|cell| cell.why_unsupported(setup).is_none());
         for (number, cell) in usable.cycle().take(self.control).enumerate() {
-            let row = run_control(cell, setup, folder, number + 1, &mut seed).await;
+            let row = run_control_without_mutant(cell, setup, folder, number + 1, &mut seed).await;
             print_stderr(&format_report_row(&row));
             rows.push(row);
         }
@@ -229,7 +229,7 @@ impl MutantsCliArgs {
     async fn run_until_caught(
         &self,
         cell: &MutantScenario,
-        setup: &HarnessSetup,
+        setup: &ProbedHostAndServerBinary,
         folder: &Path,
         seed: &mut u64,
     ) -> MutantReportRow {
@@ -262,9 +262,9 @@ impl MutantsCliArgs {
 }
 
 /// Runs a cell's faults on unmodified nodes, repeating with another seed if coverage is insufficient.
-async fn run_control(
+async fn run_control_without_mutant(
     cell: &MutantScenario,
-    setup: &HarnessSetup,
+    setup: &ProbedHostAndServerBinary,
     folder: &Path,
     number: usize,
     seed: &mut u64,

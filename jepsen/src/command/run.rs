@@ -15,7 +15,7 @@ use crate::command::{JepsenError, check, print_stderr};
 use crate::env::JepsenEnvironmentKind;
 use crate::mutants;
 use crate::nemesis::{FaultKind, FaultSchedule};
-use crate::probe::{HarnessSetup, HostFaultSupport};
+use crate::probe::{ProbedHostAndServerBinary, UnsupportedFaultReasons};
 use crate::run::{self, TestRunError, TestRunOptions, TestRunOutcome};
 use crate::workload::{WorkloadKind, WorkloadProtocol};
 
@@ -107,9 +107,9 @@ impl JepsenRunCliArgs {
             detect_harness_setup(self.env)?
         } else {
             // Nothing is started for an existing cluster.
-            HarnessSetup {
+            ProbedHostAndServerBinary {
                 environment: JepsenEnvironmentKind::Local,
-                support: HostFaultSupport::default(),
+                support: UnsupportedFaultReasons::default(),
                 program: PathBuf::new(),
             }
         };
@@ -132,7 +132,7 @@ impl JepsenRunCliArgs {
         Ok(check::verdict_exit_code(&verdict, &outcome))
     }
 
-    fn to_run_options(&self, ours: bool, setup: HarnessSetup) -> Result<TestRunOptions, String> {
+    fn to_run_options(&self, ours: bool, setup: ProbedHostAndServerBinary) -> Result<TestRunOptions, String> {
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.default_protocol() } else { WorkloadProtocol::Http });
         if let Some(why) = self.workload.why_unsupported(protocol) {
@@ -146,19 +146,23 @@ impl JepsenRunCliArgs {
         if !ours && protocol == WorkloadProtocol::Redis {
             return Err("--protocol redis: with --endpoint clients speak HTTP".to_owned());
         }
-        let schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
-        if let Some((schedule, path)) = schedule.as_ref().zip(self.schedule.as_ref()) {
+        let given_or_generated_schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
+        if let Some((given_or_generated_schedule, path)) =
+            given_or_generated_schedule.as_ref().zip(self.schedule.as_ref())
+        {
             // An existing cluster's shape is not known yet.
             let (nodes, shards) = if ours { (self.nodes, self.shards) } else { (u32::MAX, u32::MAX) };
-            let mistake = schedule.validation_error(nodes, shards);
+            let mistake = given_or_generated_schedule.validation_error(nodes, shards);
             if let Some(mistake) = mistake {
                 return Err(format!("{}: {mistake}", path.display()));
             }
         }
-        let seed = self.seed.or(schedule.as_ref().map(|schedule| schedule.seed));
+        let seed = self.seed.or(given_or_generated_schedule
+            .as_ref()
+            .map(|given_or_generated_schedule| given_or_generated_schedule.seed));
         let seed = seed.unwrap_or_else(|| rand::random::<u32>().into());
-        let nemeses = match (&schedule, &self.nemesis) {
-            (Some(schedule), _) => schedule.fault_kinds(),
+        let nemeses = match (&given_or_generated_schedule, &self.nemesis) {
+            (Some(given_or_generated_schedule), _) => given_or_generated_schedule.fault_kinds(),
             (None, Some(FaultKindList(nemeses))) => nemeses.clone(),
             (None, None) if ours => vec![FaultKind::Kill, FaultKind::Partition, FaultKind::Pause],
             (None, None) => Vec::new(),
@@ -186,9 +190,9 @@ impl JepsenRunCliArgs {
             shards: self.shards,
             concurrency: self.concurrency.into(),
             time: self.time,
-            environment: node_environment(),
+            environment: forwarded_env_vars(),
             journal_commit_s: self.commit,
-            schedule,
+            given_or_generated_schedule,
             ..TestRunOptions::new(setup, self.workload, seed, folder)
         })
     }
@@ -257,7 +261,7 @@ pub(crate) fn print_outcome(outcome: &TestRunOutcome, quiet: bool) {
 }
 
 /// Returns the variables passed on to nodes: those that reproduce a finding of `jepsen mutants`.
-fn node_environment() -> Vec<(String, String)> {
+fn forwarded_env_vars() -> Vec<(String, String)> {
     let value = |name: &&str| std::env::var(*name).ok().map(|value| ((*name).to_owned(), value));
     FORWARDED_ENV_VARS.iter().filter_map(value).collect()
 }

@@ -14,14 +14,14 @@ use steadfast_cli::html::escape_html;
 use steadfast_cli::output::style::OutputFormat;
 
 use crate::checker::coverage::JepsenCoverageMinimums;
-use crate::checker::{CheckerFinding, CheckerVerdict};
+use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence};
 use crate::command::doctor::detect_harness_setup;
 use crate::command::run::{create_run_folder, run_interruptibly};
 use crate::command::{JepsenError, check, print_stderr, print_stdout};
 use crate::env::JepsenEnvironmentKind;
 use crate::history::Stopwatch;
 use crate::nemesis::FaultKind;
-use crate::probe::HarnessSetup;
+use crate::probe::ProbedHostAndServerBinary;
 use crate::run::{self, TestRunError, TestRunOptions, TestRunOutcome};
 use crate::workload::{WorkloadKind, WorkloadProtocol};
 
@@ -68,7 +68,7 @@ pub struct TestAllCliArgs {
 
 struct JepsenSuiteContext {
     seed: u64,
-    setup: HarnessSetup,
+    setup: ProbedHostAndServerBinary,
     folder: PathBuf,
     minima: JepsenCoverageMinimums,
 }
@@ -99,7 +99,7 @@ impl TestAllCliArgs {
         value.get_name().to_owned()
     }
 
-    fn suite_context(&self, setup: HarnessSetup, quiet: bool) -> Result<JepsenSuiteContext, String> {
+    fn suite_context(&self, setup: ProbedHostAndServerBinary, quiet: bool) -> Result<JepsenSuiteContext, String> {
         let seed = self.seed.unwrap_or_else(|| match self.profile {
             JepsenSuiteProfile::Ci | JepsenSuiteProfile::Cache | JepsenSuiteProfile::Lists => 1,
             JepsenSuiteProfile::Nightly => rand::random::<u32>().into(),
@@ -169,7 +169,7 @@ impl JepsenSuiteContext {
                 return Ok(());
             }
         };
-        let (_, _, results) = check::check_run_folder(&options.folder)?;
+        let (_, _, results) = check::check_run_and_write_reports(&options.folder)?;
         let exit = check::verdict_exit_code(&results.verdict, &outcome);
         ran.exit = exit as u8;
         let is_ill = matches!(exit, Exit::Unexpected | Exit::Unhealthy);
@@ -202,7 +202,7 @@ impl JepsenSuiteContext {
 }
 
 /// Returns why a run is not valid, or what stands out though it is.
-fn summarize_problems(findings: &[CheckerFinding], outcome: &TestRunOutcome) -> String {
+fn summarize_problems(findings: &[CheckerVerdictWithEvidence], outcome: &TestRunOutcome) -> String {
     let mut why = Vec::new();
     for finding in findings {
         match &finding.verdict {

@@ -22,14 +22,14 @@ pub(crate) fn find_libfaketime() -> Result<PathBuf, HostProgramError> {
 }
 
 #[derive(Debug)]
-pub struct FakeWallClock {
+pub struct LibfaketimeClockControl {
     library: PathBuf,
     file: PathBuf,
     /// The processes that have used it.
     pids: Vec<u32>,
 }
 
-impl FakeWallClock {
+impl LibfaketimeClockControl {
     /// Starts with no offset, which is kept in `file`.
     pub fn new(file: PathBuf) -> Result<Self, TestEnvironmentError> {
         let clock = Self { library: find_libfaketime()?, file, pids: Vec::new() };
@@ -49,7 +49,7 @@ impl FakeWallClock {
     }
 
     /// Notes a process that uses it. If that is killed, the library leaves shared memory behind.
-    pub fn register_process(&mut self, pid: u32) {
+    pub fn track_pid_for_shm_cleanup(&mut self, pid: u32) {
         self.pids.push(pid);
     }
 
@@ -70,7 +70,7 @@ impl FakeWallClock {
     }
 }
 
-impl Drop for FakeWallClock {
+impl Drop for LibfaketimeClockControl {
     fn drop(&mut self) {
         // A file that stays in the run's folder does no harm.
         drop(fs::remove_file(&self.file));

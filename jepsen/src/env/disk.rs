@@ -41,7 +41,7 @@ pub(crate) struct LoopbackTestDisk {
 
 /// What a power cut took.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct PowerCutLoss {
+pub(crate) struct PowerCutLostByteCounts {
     /// Bytes that the node had written and that are gone or as they were before.
     pub(crate) node_bytes: u64,
     /// The same of bytes that the harness wrote just before.
@@ -84,14 +84,14 @@ impl LoopbackTestDisk {
     }
 
     /// Writes a canary that the next power cut should lose.
-    pub(crate) fn write_canary(&self) -> io::Result<()> {
+    pub(crate) fn write_unsynced_canary_file(&self) -> io::Result<()> {
         // New contents each time, so a surviving old canary cannot pass for this one.
         let bytes = rand::random::<[u8; 8]>().repeat(CANARY_BYTES / 8);
         File::create(self.mount_point.join(CANARY_FILE))?.write_all(&bytes)
     }
 
     /// Cuts the power of a disk whose node was just killed, and switches it on again.
-    pub(crate) async fn cut_power(&self) -> Result<PowerCutLoss, TestEnvironmentError> {
+    pub(crate) async fn cut_power(&self) -> Result<PowerCutLostByteCounts, TestEnvironmentError> {
         let before = self.hash_contents().await;
         let at = self.mount_point.clone();
         run_blocking(move || shut_down_ext4(&at))
@@ -166,8 +166,8 @@ impl DiskBlockHashes {
         Self(files)
     }
 
-    fn lost_compared_to(&self, after: &Self) -> PowerCutLoss {
-        let mut lost = PowerCutLoss::default();
+    fn lost_compared_to(&self, after: &Self) -> PowerCutLostByteCounts {
+        let mut lost = PowerCutLostByteCounts::default();
         for (path, before) in &self.0 {
             let now = after.0.get(path).map_or(&[][..], Vec::as_slice);
             let gone = before.iter().enumerate().filter(|(i, hash)| now.get(*i) != Some(*hash));
@@ -279,7 +279,7 @@ pub(crate) fn corrupt_data_dir(
     how: CorruptionMethod,
     random: &mut StdRng,
 ) -> io::Result<Option<InjectedCorruption>> {
-    let Some((file, range)) = corruption_range(data, part, random)? else { return Ok(None) };
+    let Some((file, range)) = pick_file_range_to_corrupt(data, part, random)? else { return Ok(None) };
     if range.is_empty() {
         return Ok(None);
     }
@@ -308,7 +308,7 @@ pub(crate) fn corrupt_data_dir(
 }
 
 /// Returns a file, and the bytes of it to choose from.
-fn corruption_range(
+fn pick_file_range_to_corrupt(
     data: &Path,
     part: CorruptionTarget,
     random: &mut StdRng,
@@ -389,9 +389,9 @@ mod tests {
         let file = |name: &str, blocks: &[u64]| (PathBuf::from(name), blocks.to_vec());
         let before = DiskBlockHashes([file("a", &[1, 2, 3]), file("x/canary", &[4, 5])].into());
         let after = DiskBlockHashes([file("a", &[1, 9]), file("b", &[7])].into());
-        let lost = PowerCutLoss { node_bytes: 2 * 4096, canary_bytes: 2 * 4096 };
+        let lost = PowerCutLostByteCounts { node_bytes: 2 * 4096, canary_bytes: 2 * 4096 };
         assert_eq!(before.lost_compared_to(&after), lost);
-        assert_eq!(before.lost_compared_to(&before), PowerCutLoss::default());
+        assert_eq!(before.lost_compared_to(&before), PowerCutLostByteCounts::default());
     }
 
     /// A directory with one segment: a head, three batches and an empty one.

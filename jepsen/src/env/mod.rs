@@ -19,7 +19,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use steadfast_cli::launch::{RedisPorts, find_free_port_range};
+use steadfast_cli::launch::{RedisPlainAndClusterAddrs, find_free_port_range};
 use tokio::net::TcpListener;
 
 use crate::workload::WorkloadProtocol;
@@ -31,7 +31,7 @@ pub(crate) mod node;
 pub(crate) mod process;
 pub(crate) mod system;
 
-use clock::FakeWallClock;
+use clock::LibfaketimeClockControl;
 use disk::LoopbackTestDisk;
 use network::{NetnsBridge, PartitionProxyNetwork};
 use node::{TestNodeConfig, TestNodeProcess};
@@ -137,7 +137,7 @@ impl TestEnvironment {
             .map_err(|error| env_error(&format!("{LEDGER_DIR} cannot be written"), error))?;
         match Self::create_namespace_resources(plan, &name, &mut ledger).await {
             Ok((network, disks, nodes)) => Ok(Self { nodes, disks, network, ledger: Some(ledger) }),
-            Err(error) => match ledger.undo_all() {
+            Err(error) => match ledger.undo_all_and_list_leftovers() {
                 left if left.is_empty() => Err(error),
                 left => Err(env_error(&error.to_string(), leftovers_error(&left))),
             },
@@ -205,13 +205,13 @@ impl TestEnvironment {
     /// Gives each node a wall clock of its own, from its next start on.
     pub(crate) fn enable_fake_clocks(&mut self) -> Result<(), TestEnvironmentError> {
         for node in &mut self.nodes {
-            node.clock = Some(FakeWallClock::new(node.server.log().with_extension("clock"))?);
+            node.clock = Some(LibfaketimeClockControl::new(node.server.log().with_extension("clock"))?);
         }
         Ok(())
     }
 
     /// Records a node's machine: proxies identify senders by node id.
-    pub(crate) fn set_node_machine(&self, node: u32, machine: u32) {
+    pub(crate) fn map_node_id_to_proxy_machine(&self, node: u32, machine: u32) {
         if let JepsenNetworkBackend::Proxies(proxies) = &self.network {
             proxies.set_node_machine(node, machine);
         }
@@ -228,11 +228,14 @@ impl TestEnvironment {
     }
 
     /// Returns how many packets were dropped.
-    pub(crate) async fn restore_links(&self, links: &[DirectedLink]) -> Result<u64, TestEnvironmentError> {
+    pub(crate) async fn restore_links_count_dropped(
+        &self,
+        links: &[DirectedLink],
+    ) -> Result<u64, TestEnvironmentError> {
         let mut lost = 0;
         for &link in links {
             match &self.network {
-                JepsenNetworkBackend::Bridge(bridge) => lost += bridge.restore_link(link).await?,
+                JepsenNetworkBackend::Bridge(bridge) => lost += bridge.restore_link_count_dropped(link).await?,
                 JepsenNetworkBackend::Proxies(proxies) => proxies.restore_link(link),
             }
         }
@@ -248,7 +251,7 @@ impl TestEnvironment {
     }
 
     /// Records a helper process in the ledger, so it cannot outlive the run.
-    pub(crate) fn register_helper_process(&mut self, process: ProcessIdentity) -> Result<(), TestEnvironmentError> {
+    pub(crate) fn record_process_for_cleanup(&mut self, process: ProcessIdentity) -> Result<(), TestEnvironmentError> {
         let Some(ledger) = &mut self.ledger else { return Ok(()) };
         let noted = ledger.record(&HostResourceToCleanUp::Process(process));
         noted.map_err(|error| env_error("the ledger cannot be written", error))
@@ -281,7 +284,7 @@ impl TestEnvironment {
             node.kill_and_wait();
         }
         let Some(ledger) = self.ledger.take() else { return Ok(()) };
-        let left = ledger.undo_all();
+        let left = ledger.undo_all_and_list_leftovers();
         if left.is_empty() { Ok(()) } else { Err(leftovers_error(&left)) }
     }
 }
@@ -296,9 +299,9 @@ impl Drop for TestEnvironment {
 }
 
 impl JepsenEnvironmentSpec {
-    fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisPorts> {
+    fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisPlainAndClusterAddrs> {
         let at = |distance| SocketAddr::new(http.ip(), http.port() + distance);
-        let ports = RedisPorts { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
+        let ports = RedisPlainAndClusterAddrs { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
         (self.protocol == WorkloadProtocol::Redis).then_some(ports)
     }
 

@@ -109,7 +109,7 @@ impl NetnsBridge {
     }
 
     /// Returns how many packets were dropped.
-    pub(super) async fn restore_link(&self, link: DirectedLink) -> Result<u64, HostProgramError> {
+    pub(super) async fn restore_link_count_dropped(&self, link: DirectedLink) -> Result<u64, HostProgramError> {
         let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let rule = ["dev", &port, "ingress", "prio", &priority];
         let shown = TC.run(&[&["-s", "-j", "filter", "show"], &rule[..]].concat()).await?;
@@ -172,7 +172,7 @@ struct ProxyPartitionState {
 /// One direction of a connection. The dialler is known by node id, whose machine may be learned
 /// later.
 #[derive(Clone, Copy, Debug)]
-struct ProxyDirection {
+struct ProxiedLinkDirection {
     node: u32,
     /// The machine that was dialled.
     machine: u32,
@@ -261,7 +261,7 @@ impl PartitionProxyNetwork {
 
 impl ProxyPartitionState {
     /// Waits until the link is healed. Held bytes are counted once.
-    async fn wait_until_link_is_up(&self, way: ProxyDirection, bytes: usize) {
+    async fn wait_until_link_is_up(&self, way: ProxiedLinkDirection, bytes: usize) {
         let link = self.link_of(way);
         let mut cut = self.cut_links.subscribe();
         if cut.borrow().contains(&link) {
@@ -271,7 +271,7 @@ impl ProxyPartitionState {
         drop(cut.wait_for(|cut| !cut.contains(&link)).await);
     }
 
-    fn link_of(&self, ProxyDirection { node, machine, is_reverse }: ProxyDirection) -> DirectedLink {
+    fn link_of(&self, ProxiedLinkDirection { node, machine, is_reverse }: ProxiedLinkDirection) -> DirectedLink {
         let machines = self.machines.lock().unwrap_or_else(PoisonError::into_inner);
         let dialler = machines.get(&node).copied().unwrap_or(node);
         let (from, to) = if is_reverse { (machine, dialler) } else { (dialler, machine) };
@@ -288,8 +288,8 @@ async fn proxy_connection(
     let mut head = [0; HANDSHAKE_HEAD_BYTES];
     near.read_exact(&mut head).await?;
     let from = parse_dialler_id(&head).ok_or(io::ErrorKind::InvalidData)?;
-    let there = ProxyDirection { node: from, machine: node, is_reverse: false };
-    let back = ProxyDirection { is_reverse: true, ..there };
+    let there = ProxiedLinkDirection { node: from, machine: node, is_reverse: false };
+    let back = ProxiedLinkDirection { is_reverse: true, ..there };
     network.wait_until_link_is_up(there, HANDSHAKE_HEAD_BYTES).await;
     let mut far = TcpStream::connect(peer).await?;
     near.set_nodelay(true)?;
@@ -305,7 +305,7 @@ async fn proxy_connection(
 async fn forward_bytes(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    way: ProxyDirection,
+    way: ProxiedLinkDirection,
     network: &ProxyPartitionState,
 ) -> io::Result<()> {
     let mut chunk = vec![0; PROXY_BUFFER_BYTES];

@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use rustix::process::Signal;
-use steadfast_cli::launch::{RedisPorts, ServerProcess, node_start_args, wait_until_ready};
+use steadfast_cli::launch::{RedisPlainAndClusterAddrs, ServerProcess, node_start_args, wait_until_ready};
 
-use crate::env::clock::FakeWallClock;
+use crate::env::clock::LibfaketimeClockControl;
 use crate::env::process::ProcessIdentity;
 
 /// Segments of the log. Small, so that it rotates within a run.
@@ -28,7 +28,7 @@ pub(crate) struct TestNodeConfig {
     /// The address advertised to peers.
     pub(crate) advertise_peer: SocketAddr,
     /// Where it listens for clients that speak the Redis protocol, if it does.
-    pub(crate) redis: Option<RedisPorts>,
+    pub(crate) redis: Option<RedisPlainAndClusterAddrs>,
     pub(crate) data: PathBuf,
     /// The command prefix that starts the program in its namespace.
     pub(crate) command_prefix: Vec<OsString>,
@@ -46,7 +46,7 @@ pub(crate) struct TestNodeProcess {
     /// It was removed from the cluster and exited, so its data is useless.
     pub(crate) was_removed: bool,
     /// Its wall clock, if that is not the machine's.
-    pub(crate) clock: Option<FakeWallClock>,
+    pub(crate) clock: Option<LibfaketimeClockControl>,
     pub(crate) server: ServerProcess,
 }
 
@@ -88,11 +88,11 @@ impl TestNodeProcess {
         // Addresses of a run are reached from this machine alone, loopback or not.
         command.arg(format!("--advertise-peer={}", place.advertise_peer)).arg("--insecure");
         command.env_clear().env(SEGMENT_ENV.0, SEGMENT_ENV.1).envs(place.environment.clone());
-        command.envs(self.clock.iter().flat_map(FakeWallClock::env_vars));
+        command.envs(self.clock.iter().flat_map(LibfaketimeClockControl::env_vars));
         self.server.annotate_log("--- start")?;
         self.server.start(&mut command)?;
         if let Some((clock, pid)) = self.clock.as_mut().zip(self.server.pid()) {
-            clock.register_process(pid);
+            clock.track_pid_for_shm_cleanup(pid);
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl TestNodeProcess {
     }
 
     /// Waits for a requested shutdown, and kills it on timeout. Returns whether it exited cleanly.
-    pub(crate) async fn wait_for_shutdown(&mut self) -> bool {
+    pub(crate) async fn wait_for_clean_exit_or_kill(&mut self) -> bool {
         let has_exited = async || self.server.has_exited().then_some(()).ok_or(());
         let in_time = wait_until_ready(&[], SHUTDOWN_TIMEOUT, has_exited).await.is_ok();
         let status = self.server.reap().filter(|_| in_time);

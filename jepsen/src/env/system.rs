@@ -184,8 +184,8 @@ impl CleanupLedger {
 
     /// Undoes all that it lists. Returns what could not be undone; if that is nothing, the ledger
     /// is gone.
-    pub(crate) fn undo_all(&self) -> Vec<String> {
-        undo_ledger_file(&self.path)
+    pub(crate) fn undo_all_and_list_leftovers(&self) -> Vec<String> {
+        undo_ledger_and_list_leftovers(&self.path)
     }
 }
 
@@ -216,7 +216,7 @@ pub(crate) fn undo_dead_runs(folder: &Path) -> (Vec<String>, Vec<String>) {
         };
         if abandoned {
             healed.push(entry.file_name().to_string_lossy().into_owned());
-            left.extend(undo_ledger_file(&path));
+            left.extend(undo_ledger_and_list_leftovers(&path));
         }
     }
     (healed, left)
@@ -233,10 +233,10 @@ fn sleep_poll_interval() {
     std::thread::sleep(POLL_INTERVAL);
 }
 
-fn undo_ledger_file(path: &Path) -> Vec<String> {
+fn undo_ledger_and_list_leftovers(path: &Path) -> Vec<String> {
     let made = read_ledger(path);
     made.iter().rev().for_each(HostResourceToCleanUp::undo);
-    let left = || made.iter().rev().filter_map(HostResourceToCleanUp::leftover).collect::<Vec<_>>();
+    let left = || made.iter().rev().filter_map(HostResourceToCleanUp::describe_if_still_present).collect::<Vec<_>>();
     let (watch, mut left_now) = (Stopwatch::start(), left());
     while !left_now.is_empty() && watch.elapsed() < CLEANUP_TIMEOUT {
         sleep_poll_interval();
@@ -253,7 +253,7 @@ fn undo_ledger_file(path: &Path) -> Vec<String> {
 }
 
 impl HostResourceToCleanUp {
-    /// What fails here is seen by [`Self::leftover`].
+    /// What fails here is seen by [`Self::describe_if_still_present`].
     fn undo(&self) {
         match self {
             Self::Owner(_) => {}
@@ -279,7 +279,7 @@ impl HostResourceToCleanUp {
     }
 
     /// Returns what is still there of it.
-    fn leftover(&self) -> Option<String> {
+    fn describe_if_still_present(&self) -> Option<String> {
         match self {
             Self::Owner(_) => None,
             Self::Process(process) => process.is_alive().then(|| format!("process {} lives", process.pid)),
@@ -344,10 +344,10 @@ mod tests {
         // `wait` closes the child's input first, which would make this one exit by itself.
         let input = child.stdin.take();
         let waiter = std::thread::spawn(move || child.wait().expect("it is a child of ours"));
-        ledger.undo_all();
+        ledger.undo_all_and_list_leftovers();
         assert!(!waiter.join().expect("it waits").success());
         drop(input);
-        assert_eq!(ledger.undo_all(), [""; 0]);
+        assert_eq!(ledger.undo_all_and_list_leftovers(), [""; 0]);
         assert!(!ledger.path.exists());
         fs::remove_dir_all(folder).expect("it is empty");
     }
@@ -375,11 +375,15 @@ mod tests {
     fn jepsen_reports_leftover_processes_and_network_links() {
         let (mut child, process) = spawn_idle_process();
         let made = HostResourceToCleanUp::Process(process);
-        assert!(made.leftover().is_some());
+        assert!(made.describe_if_still_present().is_some());
         made.undo();
         child.wait().expect("it is a child of ours");
-        assert_eq!(made.leftover(), None);
-        assert!(HostResourceToCleanUp::Link("lo".to_owned()).leftover().is_some_and(|text| text.contains("lo")));
+        assert_eq!(made.describe_if_still_present(), None);
+        assert!(
+            HostResourceToCleanUp::Link("lo".to_owned())
+                .describe_if_still_present()
+                .is_some_and(|text| text.contains("lo"))
+        );
     }
 
     #[test]

@@ -23,7 +23,7 @@ mod operations;
 mod recorder;
 
 pub(crate) use operations::{
-    FaultInterval, HistoryIndexAndTime, HistoryKeyId, JepsenOpOutcome, ReadHistoryError, collect_faults,
+    FaultInterval, HistoryIndexAndTime, HistoryKeyId, JepsenOpOutcome, ReadHistoryError, collect_fault_intervals,
     read_history_file,
 };
 pub use operations::{InvokeCompletionPairer, JepsenClientOperation, OperationHistory};
@@ -91,7 +91,7 @@ pub struct HistoryEventPayload {
     pub applied: Option<u64>,
     /// The term of the answer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub term: Option<ObservedTerm>,
+    pub term: Option<ObservedTermAndLeader>,
     /// The shard's own clock as of the answer, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_time_ms: Option<u64>,
@@ -133,7 +133,7 @@ pub struct ReplicaHashReport {
     pub(crate) node: u32,
     /// The last entry that it has applied, and the term of that: `None` if it did not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) as_of: Option<(u64, ObservedTerm)>,
+    pub(crate) as_of: Option<(u64, ObservedTermAndLeader)>,
     /// The hash of its state as of that entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hash: Option<String>,
@@ -223,7 +223,7 @@ pub enum JepsenOpFunction {
 
 impl JepsenOpFunction {
     /// Returns whether its value is a result rather than an argument.
-    pub fn is_read(self) -> bool {
+    pub fn returns_value(self) -> bool {
         matches!(
             self,
             Self::Read | Self::ReadAll | Self::List | Self::Increment | Self::Count | Self::Range | Self::Dequeue
@@ -288,7 +288,7 @@ pub enum ReadMode {
 /// The term of an answer: `5.2` is term 5, led by node 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct ObservedTerm {
+pub struct ObservedTermAndLeader {
     /// The term.
     pub number: u64,
     /// The node that leads in it.
@@ -299,7 +299,7 @@ pub struct ObservedTerm {
 #[error("\"{0}\" is no term: it has the form 5.2, term and node")]
 pub struct ParseTermError(String);
 
-impl FromStr for ObservedTerm {
+impl FromStr for ObservedTermAndLeader {
     type Err = ParseTermError;
 
     fn from_str(text: &str) -> Result<Self, ParseTermError> {
@@ -310,7 +310,7 @@ impl FromStr for ObservedTerm {
     }
 }
 
-impl TryFrom<String> for ObservedTerm {
+impl TryFrom<String> for ObservedTermAndLeader {
     type Error = ParseTermError;
 
     fn try_from(text: String) -> Result<Self, ParseTermError> {
@@ -318,13 +318,13 @@ impl TryFrom<String> for ObservedTerm {
     }
 }
 
-impl From<ObservedTerm> for String {
-    fn from(term: ObservedTerm) -> Self {
+impl From<ObservedTermAndLeader> for String {
+    fn from(term: ObservedTermAndLeader) -> Self {
         term.to_string()
     }
 }
 
-impl fmt::Display for ObservedTerm {
+impl fmt::Display for ObservedTermAndLeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.number, self.node)
     }
@@ -399,10 +399,10 @@ mod tests {
         assert_eq!(serde_json::to_string(&parse_event(line)).expect("it is plain data"), line);
         let line = line.replace("nemesis", "somebody");
         assert!(serde_json::from_str::<HistoryEvent>(&line).is_err());
-        assert_eq!("5.2".parse(), Ok(ObservedTerm { number: 5, node: 2 }));
-        assert_eq!(ObservedTerm { number: 5, node: 2 }.to_string(), "5.2");
+        assert_eq!("5.2".parse(), Ok(ObservedTermAndLeader { number: 5, node: 2 }));
+        assert_eq!(ObservedTermAndLeader { number: 5, node: 2 }.to_string(), "5.2");
         for bad in ["5", "5.", ".2", "5.2.1", "-5.2"] {
-            assert!(bad.parse::<ObservedTerm>().is_err(), "{bad}");
+            assert!(bad.parse::<ObservedTermAndLeader>().is_err(), "{bad}");
         }
     }
 
@@ -425,7 +425,7 @@ mod tests {
         let response = HistoryEventPayload {
             value: HistoryValue::One(7),
             revision: Some(3),
-            term: Some(ObservedTerm { number: 5, node: 2 }),
+            term: Some(ObservedTermAndLeader { number: 5, node: 2 }),
             ..HistoryEventPayload::default()
         };
         recorder.complete(write, Completion::Ok(response.clone()));

@@ -181,7 +181,7 @@ impl InvokeCompletionPairer {
         if event.time_ns < before_ns {
             return Err(EventPairingError::Time { time_ns: event.time_ns, before_ns });
         }
-        event.answer.value = value_for_function(event.function, event.answer.value)?;
+        event.answer.value = normalize_and_check_cas_pair(event.function, event.answer.value)?;
         self.history.event_count += 1;
         self.history.last_ns = event.time_ns;
         self.history.has_end_marker = event.function == JepsenOpFunction::End;
@@ -278,7 +278,10 @@ impl InvokeCompletionPairer {
 }
 
 /// Returns what a value means to this function.
-fn value_for_function(function: JepsenOpFunction, value: HistoryValue) -> Result<HistoryValue, EventPairingError> {
+fn normalize_and_check_cas_pair(
+    function: JepsenOpFunction,
+    value: HistoryValue,
+) -> Result<HistoryValue, EventPairingError> {
     match (function, value) {
         (JepsenOpFunction::Cas, HistoryValue::Many(list)) if list.len() == 2 => {
             Ok(HistoryValue::Pair(Some(list[0]), list[1]))
@@ -350,10 +353,10 @@ pub(crate) struct CompletedMembershipChange {
 
 /// Returns a history's faults in start order. Events are grouped by name and, if both have one, by step, until healed;
 /// a heal without a name ends all.
-pub(crate) fn collect_faults(history: &OperationHistory) -> Vec<FaultInterval> {
+pub(crate) fn collect_fault_intervals(history: &OperationHistory) -> Vec<FaultInterval> {
     let mut faults: Vec<FaultInterval> = Vec::new();
     for event in &history.faults {
-        let (name, step) = (fault_name(event), schedule_step(event));
+        let (name, step) = (fault_name(event), fault_event_step_number(event));
         let is_it = |fault: &&mut FaultInterval| {
             let same_step = fault.step.zip(step).is_none_or(|(one, other)| one == other);
             let same_name = name.is_none_or(|name| fault.name == name);
@@ -382,7 +385,7 @@ fn fault_name(event: &HistoryEvent) -> Option<&str> {
     event.fault.as_ref()?.get("name")?.as_str()
 }
 
-fn schedule_step(event: &HistoryEvent) -> Option<u64> {
+fn fault_event_step_number(event: &HistoryEvent) -> Option<u64> {
     event.fault.as_ref()?.get("step")?.as_u64()
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::env::TestEnvironmentError;
-use crate::env::clock::FakeWallClock;
+use crate::env::clock::LibfaketimeClockControl;
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSpec};
 
@@ -41,7 +41,7 @@ impl NemesisTestbed {
     }
 
     /// Flips the clocks if they strobe, and returns whether they do.
-    pub(super) fn strobe_clocks(&self, skew: &mut ActiveClockSkew) -> Result<bool, TestEnvironmentError> {
+    pub(super) fn toggle_offset_if_strobing(&self, skew: &mut ActiveClockSkew) -> Result<bool, TestEnvironmentError> {
         if skew.strobes {
             skew.is_offset_applied = !skew.is_offset_applied;
             let offset_ms = if skew.is_offset_applied { skew.offset_ms } else { 0 };
@@ -55,7 +55,7 @@ impl NemesisTestbed {
         Ok(json!({ "nodes": skew.nodes }))
     }
 
-    fn clock(&self, id: u32) -> Result<&FakeWallClock, TestEnvironmentError> {
+    fn clock(&self, id: u32) -> Result<&LibfaketimeClockControl, TestEnvironmentError> {
         let clock = self.env.nodes[id as usize - 1].clock.as_ref();
         clock.ok_or_else(|| TestEnvironmentError::Other(format!("n{id} was started without libfaketime")))
     }

@@ -33,7 +33,7 @@ const LOG_LINES_MAX: usize = 4;
 
 impl NemesisTestbed {
     /// Kills a node and corrupts its disk. `None`: the node corrupted earlier refuses to start.
-    pub(super) async fn corrupt_disk(
+    pub(super) async fn kill_node_and_corrupt_data(
         &mut self,
         fault: FaultSpec,
         how: CorruptionMethod,
@@ -82,7 +82,7 @@ impl NemesisTestbed {
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         let said = first_warnings_and_errors(&self.node(id).server.output_since_start());
-        let refusal = said.iter().find(|line| is_data_refusal_line(line)).cloned();
+        let refusal = said.iter().find(|line| is_damaged_data_log_line(line)).cloned();
         let then = match refusal.filter(|_| then == "ended") {
             Some(line) => {
                 self.node(id).mark_refused_to_start(line);
@@ -100,19 +100,19 @@ impl NemesisTestbed {
         for node in &mut self.env.nodes {
             if node.reap_if_exited() && corrupted == Some(node.config.id) {
                 let log = node.server.whole_log();
-                let refusal = log.lines().rfind(|line| is_data_refusal_line(line));
+                let refusal = log.lines().rfind(|line| is_damaged_data_log_line(line));
                 refusal.into_iter().for_each(|line| node.mark_refused_to_start(line.to_owned()));
             }
         }
     }
 }
 
-fn is_data_refusal_line(line: &str) -> bool {
+fn is_damaged_data_log_line(line: &str) -> bool {
     REFUSAL_MESSAGES.iter().any(|words| line.contains(words))
 }
 
 fn first_warnings_and_errors(log: &str) -> Vec<String> {
-    let is_one = |line: &&str| line.contains("WARN") || line.contains("ERROR") || is_data_refusal_line(line);
+    let is_one = |line: &&str| line.contains("WARN") || line.contains("ERROR") || is_damaged_data_log_line(line);
     log.lines().filter(is_one).take(LOG_LINES_MAX).map(str::to_owned).collect()
 }
 
@@ -137,7 +137,7 @@ pub(super) struct BadDataDirectoryFault {
 }
 
 impl NemesisTestbed {
-    /// Copies every node's directory, for [`NemesisTestbed::restore_old_directory`].
+    /// Copies every node's directory, for [`NemesisTestbed::restart_on_stale_data_dir`].
     pub(crate) fn back_up_directories(&self) -> Result<(), TestEnvironmentError> {
         for node in &self.env.nodes {
             copy_dir_recursive(&node.config.data, &node.config.data.with_extension("founded"))
@@ -148,7 +148,7 @@ impl NemesisTestbed {
 
     /// Starts a node on its directory from bootstrap time. Its peers remember later state and must
     /// reject it.
-    pub(super) async fn restore_old_directory(
+    pub(super) async fn restart_on_stale_data_dir(
         &mut self,
         id: u32,
     ) -> Result<(BadDataDirectoryFault, Value), TestEnvironmentError> {
@@ -157,12 +157,15 @@ impl NemesisTestbed {
         let (founded, before) = (data.with_extension("founded"), data.with_extension("before"));
         let put = fs::rename(&data, &before).and_then(|()| copy_dir_recursive(&founded, &data));
         put.map_err(|error| directory_error(id, &error))?;
-        self.start_on_bad_directory(id, before, Vec::new()).await
+        self.start_node_expecting_refusal(id, before, Vec::new()).await
     }
 
     /// Corrupts the middle of a node's log and starts it isolated, so it must detect that by
     /// itself.
-    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(BadDataDirectoryFault, Value), TestEnvironmentError> {
+    pub(super) async fn restart_isolated_with_bad_log(
+        &mut self,
+        id: u32,
+    ) -> Result<(BadDataDirectoryFault, Value), TestEnvironmentError> {
         self.node(id).kill_and_wait();
         let data = self.node(id).config.data.clone();
         let before = data.with_extension("before");
@@ -170,10 +173,10 @@ impl NemesisTestbed {
         put.map_err(|error| directory_error(id, &error))?;
         let cut = self.partition_links(&[id], PartitionShape::Apart);
         self.env.cut_links(&cut).await?;
-        self.start_on_bad_directory(id, before, cut).await
+        self.start_node_expecting_refusal(id, before, cut).await
     }
 
-    async fn start_on_bad_directory(
+    async fn start_node_expecting_refusal(
         &mut self,
         id: u32,
         original_directory: PathBuf,
@@ -197,7 +200,7 @@ impl NemesisTestbed {
         staged: BadDataDirectoryFault,
     ) -> Result<Value, TestEnvironmentError> {
         let BadDataDirectoryFault { node: id, refused, original_directory, cut_links } = staged;
-        self.env.restore_links(&cut_links).await?;
+        self.env.restore_links_count_dropped(&cut_links).await?;
         let node = self.node(id);
         if refused {
             let data = node.config.data.clone();
@@ -258,7 +261,7 @@ mod tests {
         let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
         let said = first_warnings_and_errors(log);
         assert_eq!(said.len(), 2, "{said:?}");
-        assert_eq!(said.iter().map(|line| is_data_refusal_line(line)).collect::<Vec<_>>(), [false, true]);
-        assert!(!is_data_refusal_line("thread 'main' panicked at src/main.rs"));
+        assert_eq!(said.iter().map(|line| is_damaged_data_log_line(line)).collect::<Vec<_>>(), [false, true]);
+        assert!(!is_damaged_data_log_line("thread 'main' panicked at src/main.rs"));
     }
 }

@@ -14,7 +14,7 @@ use crate::nemesis::clocks::STROBE_INTERVAL;
 use crate::nemesis::inject::ActiveFault;
 use crate::nemesis::members::{REQUEST_RETRY_INTERVAL, SETTLE_TIMEOUT};
 use crate::nemesis::testbed::NemesisTestbed;
-use crate::nemesis::{FaultKind, FaultSchedule, FaultScheduleStep};
+use crate::nemesis::{FaultKind, FaultSchedule, ScheduledFault};
 
 /// How long the map must stay unchanged to count as settled: longer than the controller's interval.
 const SETTLE_PERIOD: Duration = Duration::from_secs(3);
@@ -25,15 +25,15 @@ pub(crate) struct NemesisDriver {
     /// Whether there are spare machines, so that nodes may come and go.
     changes_members: bool,
     recorder: Arc<HistoryRecorder>,
-    active: BTreeMap<usize, (FaultScheduleStep, ActiveFault)>,
+    active: BTreeMap<usize, (ScheduledFault, ActiveFault)>,
     /// Membership changes that are due while another is running.
-    queued_changes: VecDeque<(usize, FaultScheduleStep)>,
-    fault_counts: BTreeMap<&'static str, FaultCounts>,
+    queued_changes: VecDeque<(usize, ScheduledFault)>,
+    fault_counts: BTreeMap<&'static str, FaultTriedAndEffectiveCounts>,
 }
 
 /// How often a kind of fault was attempted, and how often it took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct FaultCounts {
+pub(crate) struct FaultTriedAndEffectiveCounts {
     pub(crate) tried: u64,
     /// How often it demonstrably took effect.
     pub(crate) bit: u64,
@@ -46,7 +46,7 @@ impl NemesisDriver {
         Self { testbed, changes_members, recorder, active, queued_changes, fault_counts }
     }
 
-    pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, FaultCounts> {
+    pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, FaultTriedAndEffectiveCounts> {
         &self.fault_counts
     }
 
@@ -60,27 +60,27 @@ impl NemesisDriver {
         moments.sort_unstable();
         let began = Instant::now();
         for (at_ms, begins, i) in moments {
-            self.wait_until(began + Duration::from_millis(at_ms)).await?;
+            self.tick_active_faults_until(began + Duration::from_millis(at_ms)).await?;
             let step = &schedule.steps[i];
             if begins && step.fault.name == FaultKind::Membership {
                 self.queued_changes.push_back((i, step.clone()));
                 self.advance_membership_changes().await?;
             } else if begins {
-                self.begin_step(i, step).await?;
+                self.try_inject_scheduled_fault(i, step).await?;
             } else if !self.is_membership_step(i) {
-                self.end_step(i).await?;
+                self.heal_scheduled_fault(i).await?;
             }
         }
         Ok(())
     }
 
     /// Waits until `moment`, meanwhile flipping strobing clocks and advancing membership changes.
-    pub(crate) async fn wait_until(&mut self, moment: Instant) -> Result<(), TestEnvironmentError> {
+    pub(crate) async fn tick_active_faults_until(&mut self, moment: Instant) -> Result<(), TestEnvironmentError> {
         loop {
             let mut strobes = false;
             for (_, active) in self.active.values_mut() {
                 if let ActiveFault::ClocksSkewed(skew) = active {
-                    strobes |= self.testbed.strobe_clocks(skew)?;
+                    strobes |= self.testbed.toggle_offset_if_strobing(skew)?;
                 }
             }
             let interval = if strobes { STROBE_INTERVAL } else { REQUEST_RETRY_INTERVAL };
@@ -100,7 +100,7 @@ impl NemesisDriver {
         self.queued_changes.clear();
         let open: Vec<_> = self.active.keys().copied().filter(|i| !self.is_membership_step(*i)).collect();
         for i in open {
-            self.end_step(i).await?;
+            self.heal_scheduled_fault(i).await?;
         }
         for node in &mut self.testbed.env.nodes {
             node.server.resume();
@@ -117,12 +117,12 @@ impl NemesisDriver {
         let (mut seen, mut since) = (None, Instant::now());
         while self.changes_members {
             self.advance_membership_changes().await?;
-            let now = self.testbed.check_membership_settled().await;
+            let now = self.testbed.map_version_if_no_op_running().await;
             if now.is_err() || seen.as_ref() != Some(&now) {
                 (seen, since) = (Some(now), Instant::now());
             } else if SETTLE_PERIOD <= since.elapsed()
                 && !self.is_changing_membership()
-                && self.testbed.observer.is_healthy(0).await
+                && self.testbed.observer.is_healthy_with_nodes_down(0).await
             {
                 break;
             }
@@ -142,7 +142,7 @@ impl NemesisDriver {
     async fn advance_membership_changes(&mut self) -> Result<(), TestEnvironmentError> {
         self.testbed.reap_exited_nodes();
         for (machine, target) in (1..).zip(&self.testbed.machines) {
-            target.node_id().into_iter().for_each(|node| self.testbed.env.set_node_machine(node, machine));
+            target.node_id().into_iter().for_each(|node| self.testbed.env.map_node_id_to_proxy_machine(node, machine));
         }
         let left = self.testbed.env.nodes.iter().filter(|node| node.was_removed).map(|node| node.config.id);
         left.collect::<Vec<_>>().into_iter().try_for_each(|id| self.testbed.start_node(id))?;
@@ -166,25 +166,29 @@ impl NemesisDriver {
             (change.is_finished() || late).then_some(*i)
         });
         for i in over.collect::<Vec<_>>() {
-            self.end_step(i).await?;
+            self.heal_scheduled_fault(i).await?;
         }
         Ok(())
     }
 
     /// Starts the next due membership change, unless one is running or no node is up.
     async fn start_next_change(&mut self) -> Result<(), TestEnvironmentError> {
-        if self.is_changing_membership() || !self.testbed.is_any_up() {
+        if self.is_changing_membership() || !self.testbed.is_any_member_running() {
             return Ok(());
         }
         let Some((i, step)) = self.queued_changes.pop_front() else { return Ok(()) };
-        if !self.begin_step(i, &step).await? {
+        if !self.try_inject_scheduled_fault(i, &step).await? {
             self.queued_changes.push_front((i, step));
         }
         Ok(())
     }
 
     /// Executes and records a step. Returns `false` if it had no target.
-    async fn begin_step(&mut self, i: usize, step: &FaultScheduleStep) -> Result<bool, TestEnvironmentError> {
+    async fn try_inject_scheduled_fault(
+        &mut self,
+        i: usize,
+        step: &ScheduledFault,
+    ) -> Result<bool, TestEnvironmentError> {
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
         let (active, evidence) = self.testbed.inject_fault(step.fault).await?;
         if evidence.is_null() {
@@ -196,7 +200,7 @@ impl NemesisDriver {
         Ok(true)
     }
 
-    async fn end_step(&mut self, i: usize) -> Result<(), TestEnvironmentError> {
+    async fn heal_scheduled_fault(&mut self, i: usize) -> Result<(), TestEnvironmentError> {
         let Some((step, active)) = self.active.remove(&i) else { return Ok(()) };
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
         let evidence = self.testbed.undo_fault(active).await?;
@@ -205,7 +209,7 @@ impl NemesisDriver {
         Ok(())
     }
 
-    fn count_fault(&mut self, step: &FaultScheduleStep, begins: bool, evidence: &Value) {
+    fn count_fault(&mut self, step: &ScheduledFault, begins: bool, evidence: &Value) {
         let tally = self.fault_counts.entry(step.fault.name.name()).or_default();
         tally.tried += u64::from(begins);
         self.testbed.fault_count += u64::from(begins);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use steadfast_cli::client::Client;
 use tokio::time::Instant;
 
-use crate::env::disk::{CorruptionMethod, PowerCutLoss};
+use crate::env::disk::{CorruptionMethod, PowerCutLostByteCounts};
 use crate::env::process::ProcessIdentity;
 use crate::env::system::{inject_sync_delays, inject_sync_failures, kill_and_wait};
 use crate::env::{DirectedLink, TestEnvironmentError};
@@ -57,10 +57,13 @@ impl NemesisTestbed {
         fault: FaultSpec,
     ) -> Result<(ActiveFault, Value), TestEnvironmentError> {
         self.reap_exited_nodes();
-        if fault.name.corrupts_data() {
+        if fault.name.is_bit_flip_or_truncate() {
             let flips = fault.name == FaultKind::BitFlip;
             let done = self
-                .corrupt_disk(fault, if flips { CorruptionMethod::Flip } else { CorruptionMethod::Truncate })
+                .kill_node_and_corrupt_data(
+                    fault,
+                    if flips { CorruptionMethod::Flip } else { CorruptionMethod::Truncate },
+                )
                 .await?;
             return Ok(to_active_fault(ActiveFault::Corrupted, done));
         }
@@ -80,22 +83,22 @@ impl NemesisTestbed {
                 };
                 Ok((ActiveFault::Nothing, evidence))
             }
-            FaultKind::Snapshot => Ok((ActiveFault::Nothing, self.force_snapshots().await)),
+            FaultKind::Snapshot => Ok((ActiveFault::Nothing, self.retry_until_any_snapshot_taken().await)),
             FaultKind::DiskFull => self.fill_disk(hit[0]).await,
             FaultKind::DiskFreeze => self.freeze_disk(hit[0]).await,
             FaultKind::SyncError => self.fail_syncs(hit[0]).await,
             FaultKind::SlowSync => self.delay_syncs(&hit),
             FaultKind::OldDirectory => {
-                Ok(to_active_fault(ActiveFault::BadDirectory, Some(self.restore_old_directory(hit[0]).await?)))
+                Ok(to_active_fault(ActiveFault::BadDirectory, Some(self.restart_on_stale_data_dir(hit[0]).await?)))
             }
             FaultKind::DamagedLog => {
-                Ok(to_active_fault(ActiveFault::BadDirectory, Some(self.damage_log(hit[0]).await?)))
+                Ok(to_active_fault(ActiveFault::BadDirectory, Some(self.restart_isolated_with_bad_log(hit[0]).await?)))
             }
             FaultKind::ClockJump | FaultKind::ClockStrobe => {
                 Ok(to_active_fault(ActiveFault::ClocksSkewed, Some(self.skew_clocks(hit, fault)?)))
             }
             FaultKind::Membership => {
-                Ok(to_active_fault(ActiveFault::MembershipChanging, self.change_members(hit[0], fault.change)))
+                Ok(to_active_fault(ActiveFault::MembershipChanging, self.spawn_membership_change(hit[0], fault.change)))
             }
             // These choose their targets elsewhere.
             FaultKind::BitFlip | FaultKind::Truncate => Ok((ActiveFault::Nothing, Value::Null)),
@@ -114,7 +117,7 @@ impl NemesisTestbed {
                 Ok(json!({ "nodes": went_on }))
             }
             ActiveFault::Partitioned(links, held) => {
-                let packets = self.env.restore_links(&links).await?;
+                let packets = self.env.restore_links_count_dropped(&links).await?;
                 let bytes = self.env.held_back_bytes().zip(held).map(|(now, before)| now - before);
                 let bit = 0 < packets || bytes.is_some_and(|bytes| 0 < bytes);
                 Ok(json!({ "packets_lost": packets, "bytes_held": bytes, "bit": bit }))
@@ -137,7 +140,7 @@ impl NemesisTestbed {
             ActiveFault::BadDirectory(staged) => self.restore_real_directory(staged).await,
             ActiveFault::Corrupted(id) => self.restart_corrupted(id).await,
             ActiveFault::ClocksSkewed(skew) => self.reset_clocks(&skew),
-            ActiveFault::MembershipChanging(change) => self.finish_membership_change(change),
+            ActiveFault::MembershipChanging(change) => self.restart_killed_and_take_result(change),
         }
     }
 
@@ -181,7 +184,7 @@ impl NemesisTestbed {
     async fn cut_power(&mut self, nodes: Vec<u32>) -> Result<(ActiveFault, Value), TestEnvironmentError> {
         // All machines lose power at once: no node hears of another's end before its own.
         for &id in &nodes {
-            let wrote = self.disk(id).write_canary();
+            let wrote = self.disk(id).write_unsynced_canary_file();
             wrote.map_err(|error| TestEnvironmentError::Other(format!("the disk of n{id}: {error}")))?;
         }
         self.kill_at_once(&nodes);
@@ -190,7 +193,7 @@ impl NemesisTestbed {
             lost.push(self.disk(id).cut_power().await?);
         }
         let bit = lost.iter().all(|lost| 0 < lost.canary_bytes + lost.node_bytes);
-        let sum = |of: fn(&PowerCutLoss) -> u64| lost.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&PowerCutLostByteCounts) -> u64| lost.iter().map(of).sum::<u64>();
         let evidence = json!({
             "nodes": nodes,
             "node_bytes_lost": sum(|lost| lost.node_bytes),
@@ -202,7 +205,7 @@ impl NemesisTestbed {
 
     /// Has every node snapshot every shard. Nodes that have just come back from an earlier fault refuse
     /// for a moment, so it is asked again until one has done it.
-    async fn force_snapshots(&self) -> Value {
+    async fn retry_until_any_snapshot_taken(&self) -> Value {
         let began = Instant::now();
         let mut taken = self.take_snapshots().await;
         while taken.is_empty() && began.elapsed() < SNAPSHOT_TIMEOUT {
@@ -240,7 +243,7 @@ impl NemesisTestbed {
         let Some(process) = self.node(id).process() else {
             return Ok((ActiveFault::Nothing, json!({ "nodes": [id], "bit": false })));
         };
-        let child = self.register_tracer(inject_sync_failures(process.pid)?)?;
+        let child = self.record_strace_for_cleanup(inject_sync_failures(process.pid)?)?;
         // The node notices when it next syncs; clients see to that.
         let deadline = Instant::now() + STRACE_ATTACH_TIMEOUT;
         while process.is_alive() && Instant::now() < deadline {
@@ -250,9 +253,9 @@ impl NemesisTestbed {
     }
 
     /// Records a tracer, so that it does not outlive the run.
-    fn register_tracer(&mut self, child: Child) -> Result<Child, TestEnvironmentError> {
+    fn record_strace_for_cleanup(&mut self, child: Child) -> Result<Child, TestEnvironmentError> {
         if let Some(tracer) = ProcessIdentity::from_pid(child.id()) {
-            self.env.register_helper_process(tracer)?;
+            self.env.record_process_for_cleanup(tracer)?;
         }
         Ok(child)
     }
@@ -262,7 +265,7 @@ impl NemesisTestbed {
         let mut children = Vec::new();
         for &id in nodes {
             if let Some(process) = self.node(id).process() {
-                children.push(self.register_tracer(inject_sync_delays(process.pid)?)?);
+                children.push(self.record_strace_for_cleanup(inject_sync_delays(process.pid)?)?);
             }
         }
         let bit = !children.is_empty();
@@ -304,7 +307,7 @@ pub(crate) async fn rotate_leaders(observer: &JepsenClusterObserver, client: &Cl
 }
 
 /// Runs a schedule of leadership transfers only. Returns the attempts and the successes.
-pub(crate) async fn run_transfer_schedule(
+pub(crate) async fn run_leader_transfer_schedule(
     schedule: &FaultSchedule,
     observer: &JepsenClusterObserver,
     client: &Client,

@@ -58,7 +58,7 @@ impl NemesisMembershipTask {
 impl NemesisTestbed {
     /// Starts a membership change. `hit`: the machine of the leaving node, if any. `None`: there is
     /// no candidate.
-    pub(super) fn change_members(
+    pub(super) fn spawn_membership_change(
         &mut self,
         hit: u32,
         change: Option<MembershipFaultKind>,
@@ -90,7 +90,7 @@ impl NemesisTestbed {
     }
 
     /// Returns the result of a finished change, and restarts the node that it killed.
-    pub(super) fn finish_membership_change(
+    pub(super) fn restart_killed_and_take_result(
         &mut self,
         mut change: NemesisMembershipTask,
     ) -> Result<Value, TestEnvironmentError> {
@@ -103,7 +103,7 @@ impl NemesisTestbed {
     }
 
     /// Returns the version of the cluster's map, or what is still to be done.
-    pub(super) async fn check_membership_settled(&self) -> Result<u64, String> {
+    pub(super) async fn map_version_if_no_op_running(&self) -> Result<u64, String> {
         let client = self.client(None).ok_or("there is nobody to ask")?;
         let operations = client.operations().await.map_err(|error| error.to_string())?;
         if let Some(running) = operations.iter().find(|it| it.state == State::Running) {

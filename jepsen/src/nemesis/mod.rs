@@ -158,10 +158,10 @@ impl FaultKind {
     /// Returns whether it needs fixed membership: it uses a machine's data from bootstrap, or may
     /// leave a node that refuses to start.
     pub(crate) fn needs_fixed_membership(self) -> bool {
-        self.corrupts_data() || self == Self::OldDirectory
+        self.is_bit_flip_or_truncate() || self == Self::OldDirectory
     }
 
-    pub(crate) fn corrupts_data(self) -> bool {
+    pub(crate) fn is_bit_flip_or_truncate(self) -> bool {
         matches!(self, Self::BitFlip | Self::Truncate)
     }
 }
@@ -201,11 +201,11 @@ pub(crate) struct FaultSchedule {
     /// What it was drawn from.
     pub(crate) seed: u64,
     /// The faults, by when they begin.
-    pub(crate) steps: Vec<FaultScheduleStep>,
+    pub(crate) steps: Vec<ScheduledFault>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FaultScheduleStep {
+pub(crate) struct ScheduledFault {
     /// When it begins, in milliseconds from the beginning of the main phase.
     pub(crate) at_ms: u64,
     /// How long it lasts. A membership change ends when the cluster is done with it.
@@ -292,7 +292,7 @@ impl FaultSchedule {
         while !changes.is_empty() && at_ms < main_ms {
             let fault = FaultSpec::random(FaultKind::Membership, nodes, shards, &mut random);
             let lasts_ms = random.random_range(FaultKind::Membership.properties().duration_ms);
-            steps.push(FaultScheduleStep { at_ms, lasts_ms, fault });
+            steps.push(ScheduledFault { at_ms, lasts_ms, fault });
             at_ms += random.random_range(CHANGE_INTERVAL_MS);
         }
         steps.sort_by_key(|step| step.at_ms);
@@ -304,8 +304,8 @@ impl FaultSchedule {
         (nodes, shards): (u32, u32),
         main_ms: u64,
         random: &mut StdRng,
-    ) -> Vec<FaultScheduleStep> {
-        let mut steps: Vec<FaultScheduleStep> = Vec::new();
+    ) -> Vec<ScheduledFault> {
+        let mut steps: Vec<ScheduledFault> = Vec::new();
         let (mut order, mut at_ms) = (Vec::new(), QUIET_MS);
         loop {
             if order.is_empty() {
@@ -328,7 +328,7 @@ impl FaultSchedule {
                 break;
             }
             let fault = FaultSpec::random(name, nodes, shards, random);
-            steps.push(FaultScheduleStep { at_ms: begins_ms, lasts_ms, fault });
+            steps.push(ScheduledFault { at_ms: begins_ms, lasts_ms, fault });
             at_ms = at_ms.max(begins_ms + lasts_ms) + random.random_range(GAP_MS);
         }
         steps
@@ -468,7 +468,7 @@ mod tests {
             for mut schedule in [generate_schedule(seed), FaultSchedule::generate(&often, 5, 6, 600_000, seed)] {
                 schedule.steps.retain(|step| step.fault.name != FaultKind::Membership);
                 for (i, one) in schedule.steps.iter().enumerate() {
-                    let lasts = |other: &&FaultScheduleStep| one.at_ms <= other.at_ms + other.lasts_ms;
+                    let lasts = |other: &&ScheduledFault| one.at_ms <= other.at_ms + other.lasts_ms;
                     let with: Vec<_> = schedule.steps[..i].iter().filter(lasts).collect();
                     assert!(with.len() < 2, "{seed}: {with:?} {one:?}");
                     let same = with.iter().any(|other| other.fault.name == one.fault.name);

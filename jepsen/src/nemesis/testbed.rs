@@ -85,7 +85,7 @@ impl NemesisTestbed {
         if meant.is_empty() { self.member_machines().into_iter().find(is_up).into_iter().collect() } else { meant }
     }
 
-    pub(super) fn is_any_up(&self) -> bool {
+    pub(super) fn is_any_member_running(&self) -> bool {
         self.member_machines().into_iter().any(|id| self.env.nodes[id as usize - 1].server.is_running())
     }
 
@@ -118,15 +118,15 @@ impl NemesisTestbed {
 
     /// Returns the machines whose nodes belong to the cluster, as far as is known. There are always some.
     pub(super) fn member_machines(&self) -> Vec<u32> {
-        self.machines_by_occupancy(|is_member| is_member)
+        self.filter_machines_by_membership(|is_member| is_member)
     }
 
     /// Returns the machines whose nodes belong to no cluster.
     pub(super) fn spare_machines(&self) -> Vec<u32> {
-        self.machines_by_occupancy(|is_member| !is_member)
+        self.filter_machines_by_membership(|is_member| !is_member)
     }
 
-    fn machines_by_occupancy(&self, is_meant: impl Fn(bool) -> bool) -> Vec<u32> {
+    fn filter_machines_by_membership(&self, is_meant: impl Fn(bool) -> bool) -> Vec<u32> {
         let places = 0..self.machines.len();
         places.filter(|at| is_meant(self.machines[*at].node_id().is_some())).map(machine_number).collect()
     }

@@ -16,7 +16,7 @@ use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use tokio::task::JoinSet;
 
 use crate::history::{BankAccount, HistoryEventPayload, HistoryEventType, HistoryValue, JepsenOpFunction, ReadMode};
-use crate::workload::connection::{declared_read_mode, leader_hint, payload_from_metadata};
+use crate::workload::connection::{leader_hint, payload_from_metadata, read_mode_from_reply};
 use crate::workload::reply::{UNPARSABLE_VALUE, WorkloadOpSuccess};
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext};
@@ -36,7 +36,7 @@ pub(super) enum BankAction {
 
 /// An account as it was seen, and as it is to be.
 #[derive(Clone, Copy, Debug)]
-struct AccountUpdate {
+struct AccountBeforeAndAfter {
     from: BankAccount,
     to: BankAccount,
 }
@@ -48,7 +48,7 @@ pub(super) async fn run_bank_client(mut session: WorkloadClient) {
         let bank = session.choose_key();
         let act = session.pick_action(&ACTION_WEIGHTS);
         let seen = held.remove(&bank).filter(|_| matches!(act, BankAction::Transfer));
-        let by = session.shared.next_value();
+        let by = session.shared.next_unique_value();
         let changes = seen.as_ref().map(|seen| plan_transfer(seen, by, &mut session.random));
         let now = match seen.zip(changes.filter(|changes| !changes.is_empty())) {
             Some((seen, changes)) => session.transfer(&bank, by, &seen, &changes).await,
@@ -66,7 +66,7 @@ pub(super) async fn read_all_banks(shared: &Arc<WorkloadContext>) {
     for node in shared.member_indexes() {
         let mut session = WorkloadClient::for_final_reads(shared, node, node);
         readers.spawn(async move {
-            for number in 0..session.shared.keys.used_count() {
+            for number in 0..session.shared.keys.total_keys_issued() {
                 let bank = session.shared.key_name(number);
                 for _ in 0..FINAL_READ_ATTEMPTS {
                     if session.read_balances(&bank).await.is_ok() {
@@ -91,11 +91,11 @@ fn account_key(bank: &str, account: u32) -> String {
 
 /// Returns what a transfer changes: it opens a bank without accounts, and else moves some money from one
 /// account to another; nothing where none has any.
-fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountUpdate> {
+fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountBeforeAndAfter> {
     if seen.is_empty() {
         let open = |account| {
             let from = BankAccount { account, balance: 0, by: 0, revision: 0 };
-            AccountUpdate { from, to: BankAccount { balance: INITIAL_BALANCE, by, ..from } }
+            AccountBeforeAndAfter { from, to: BankAccount { balance: INITIAL_BALANCE, by, ..from } }
         };
         return (0..ACCOUNTS_PER_BANK).map(open).collect();
     }
@@ -108,7 +108,7 @@ fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<Acco
     let to = *others[random.random_range(0..others.len())];
     let amount = random.random_range(1..=from.balance);
     [(from, from.balance - amount), (to, to.balance.saturating_add(amount))]
-        .map(|(from, balance)| AccountUpdate { from, to: BankAccount { balance, by, ..from } })
+        .map(|(from, balance)| AccountBeforeAndAfter { from, to: BankAccount { balance, by, ..from } })
         .to_vec()
 }
 
@@ -116,17 +116,17 @@ impl WorkloadClient {
     /// Reads all accounts of a bank at once.
     async fn read_balances(&mut self, bank: &str) -> Result<Vec<BankAccount>, HistoryEventType> {
         let mode = Some(ReadMode::Linearizable);
-        let call = self.invocation(
+        let call = self.build_invocation(
             JepsenOpFunction::Balances,
             bank,
             HistoryEventPayload { mode, ..HistoryEventPayload::default() },
         );
         let request = TxnRequest { then: account_read_ops(bank), ..TxnRequest::default() };
-        let (machine, begun) = self.begin_operation(call);
+        let (machine, begun) = self.pick_node_and_record_invoke(call);
         let read = self.connection(machine).http_client().txn(&request).await;
         let seen = read.as_ref().map(|it| parse_account_reads(&it.answer)).unwrap_or_default();
         let reply = read.map_err(Into::into).map(|it| {
-            let (mode, accounts) = (declared_read_mode(&it.facts), seen.clone());
+            let (mode, accounts) = (read_mode_from_reply(&it.facts), seen.clone());
             let payload = HistoryEventPayload { mode, accounts, ..payload_from_metadata(&it.facts) };
             WorkloadOpSuccess { payload, leader: leader_hint(&it.facts), observed: None }
         });
@@ -141,14 +141,14 @@ impl WorkloadClient {
         bank: &str,
         by: u64,
         seen: &[BankAccount],
-        changes: &[AccountUpdate],
+        changes: &[AccountBeforeAndAfter],
     ) -> Result<Vec<BankAccount>, HistoryEventType> {
         let accounts = changes.iter().map(|change| change.to).collect();
         let asked = HistoryEventPayload { value: HistoryValue::One(by), accounts, ..HistoryEventPayload::default() };
-        let call = self.invocation(JepsenOpFunction::Transfer, bank, asked);
+        let call = self.build_invocation(JepsenOpFunction::Transfer, bank, asked);
         let by_value = self.random.random_range(0..2) == 0;
         let request = transfer_txn(bank, changes, by_value);
-        let (machine, begun) = self.begin_operation(call);
+        let (machine, begun) = self.pick_node_and_record_invoke(call);
         let done = match self.connection(machine).http_client().txn(&request).await {
             Ok(it) if !it.answer.succeeded => {
                 let now = parse_account_reads(&it.answer);
@@ -170,7 +170,7 @@ impl WorkloadClient {
 }
 
 /// Returns what is in all accounts after a transfer, if nobody else did anything.
-fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountUpdate], revision: u64) -> Vec<BankAccount> {
+fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountBeforeAndAfter], revision: u64) -> Vec<BankAccount> {
     let made = changes.iter().map(|change| BankAccount { revision, ..change.to });
     let is_old = |it: &&BankAccount| changes.iter().all(|change| change.to.account != it.account);
     let mut all: Vec<BankAccount> = seen.iter().filter(is_old).copied().chain(made).collect();
@@ -179,8 +179,8 @@ fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountUpdate], revi
 }
 
 /// Returns a transfer: the changes, if the accounts are as they were seen; else all accounts are read.
-fn transfer_txn(bank: &str, changes: &[AccountUpdate], by_value: bool) -> TxnRequest {
-    let condition = |change: &AccountUpdate| {
+fn transfer_txn(bank: &str, changes: &[AccountBeforeAndAfter], by_value: bool) -> TxnRequest {
+    let condition = |change: &AccountBeforeAndAfter| {
         let BankAccount { account, revision, .. } = change.from;
         let key = Some(account_key(bank, account));
         let blank = TxnCondition { key, ..TxnCondition::default() };
@@ -190,7 +190,7 @@ fn transfer_txn(bank: &str, changes: &[AccountUpdate], by_value: bool) -> TxnReq
             (_, false) => TxnCondition { revision: Some(Exact(revision)), ..blank },
         }
     };
-    let put = |change: &AccountUpdate| {
+    let put = |change: &AccountBeforeAndAfter| {
         let (key, value) = (Some(account_key(bank, change.to.account)), Some(encode_account(&change.to)));
         Op::Put(PutOp { key, value, ..PutOp::default() })
     };
@@ -263,7 +263,7 @@ mod tests {
         for by in 1..1_000 {
             let changes = plan_transfer(&seen, by, &mut random);
             assert_eq!(changes.len(), if by == 1 { 5 } else { 2 });
-            for AccountUpdate { from, to } in &changes {
+            for AccountBeforeAndAfter { from, to } in &changes {
                 assert_eq!((from.account, to.by, to.revision), (to.account, by, from.revision));
                 assert!(0 <= to.balance && to.balance != from.balance, "{from:?} {to:?}");
             }
@@ -280,14 +280,14 @@ mod tests {
     #[test]
     fn bank_transfer_txn_is_conditional_on_the_accounts_last_seen() {
         let from = BankAccount { account: 0, balance: 95, by: 17, revision: 8 };
-        let changes = [AccountUpdate { from, to: BankAccount { balance: 90, by: 20, ..from } }];
+        let changes = [AccountBeforeAndAfter { from, to: BankAccount { balance: 90, by: 20, ..from } }];
         let sent = |by_value| serde_json::json!(transfer_txn("b", &changes, by_value));
         let key = "b{b}0";
         assert_eq!(sent(false)["if"][0], serde_json::json!({ "key": key, "revision": "8" }));
         assert_eq!(sent(true)["if"][0], serde_json::json!({ "key": key, "value": "95.17" }));
         assert_eq!(sent(true)["then"][0]["put"]["value"], "90.20");
         assert_eq!(sent(true)["else"].as_array().map(Vec::len), Some(5));
-        let absent = [AccountUpdate { from: BankAccount { revision: 0, ..from }, ..changes[0] }];
+        let absent = [AccountBeforeAndAfter { from: BankAccount { revision: 0, ..from }, ..changes[0] }];
         let sent = serde_json::json!(transfer_txn("b", &absent, true));
         assert_eq!(sent["if"][0], serde_json::json!({ "key": key, "exists": false }));
     }

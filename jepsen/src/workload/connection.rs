@@ -24,8 +24,8 @@ use steadfast_cli::client::{Client, ClientError};
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::redis;
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValue, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
-    parse_value,
+    LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
+    WritePrecondition, parse_value,
 };
 
 #[derive(Debug)]
@@ -60,14 +60,14 @@ impl WorkloadConnection {
             ReadMode::Stale => Consistency::Stale { max_staleness_ms: None, min_revision: None },
         };
         let read = client.get(key.as_bytes(), level).await?;
-        let observed = read.found.as_ref().map(|found| ObservedValue {
+        let observed = read.found.as_ref().map(|found| ObservedValueWithEtag {
             value: parse_value(&found.value),
             etag: found.etag.clone(),
             revision: Some(found.revision),
         });
         let payload = HistoryEventPayload {
             value: observed.as_ref().map_or(HistoryValue::Null, |observed| HistoryValue::One(observed.value)),
-            mode: declared_read_mode(&read.facts),
+            mode: read_mode_from_reply(&read.facts),
             revision: read.found.as_ref().map(|found| found.revision),
             ttl_ms: read.found.as_ref().and_then(|found| found.expires_in_ms),
             ..payload_from_metadata(&read.facts)
@@ -76,9 +76,9 @@ impl WorkloadConnection {
     }
 
     /// Reads the values of keys, each by itself.
-    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
+    pub(super) async fn get_many(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
         if let Self::Redis(connection) = self {
-            return connection.get_all(keys).await;
+            return connection.mget(keys).await;
         }
         let mut values = Vec::new();
         for key in keys {
@@ -110,7 +110,7 @@ impl WorkloadConnection {
         let revision = Some(stored.revision);
         let payload =
             HistoryEventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };
-        let observed = Some(ObservedValue { value, etag: stored.etag, revision });
+        let observed = Some(ObservedValueWithEtag { value, etag: stored.etag, revision });
         Ok(WorkloadOpSuccess { payload, leader: leader_hint(&stored.facts), observed })
     }
 
@@ -191,7 +191,7 @@ pub(super) fn leader_hint(facts: &Facts) -> Option<LeaderHintFromReply> {
     facts.leader.map(LeaderHintFromReply::Node)
 }
 
-pub(super) fn declared_read_mode(facts: &Facts) -> Option<ReadMode> {
+pub(super) fn read_mode_from_reply(facts: &Facts) -> Option<ReadMode> {
     match facts.consistency.as_str() {
         "linearizable" => Some(ReadMode::Linearizable),
         "lease" => Some(ReadMode::Lease),

@@ -38,7 +38,7 @@ pub(super) async fn read_all_lists(workload: WorkloadKind, shared: &Arc<Workload
     for machine in shared.member_indexes() {
         let mut session = WorkloadClient::for_final_reads(shared, 0, machine);
         readers.spawn(async move {
-            for number in 0..session.shared.keys.used_count() {
+            for number in 0..session.shared.keys.total_keys_issued() {
                 let (key, mut failures) = (session.shared.key_name(number), 0);
                 while failures < FINAL_READ_ATTEMPTS {
                     match perform_list_action(&mut session, act, &key).await {
@@ -55,16 +55,17 @@ pub(super) async fn read_all_lists(workload: WorkloadKind, shared: &Arc<Workload
 
 /// Performs and records one operation. Returns its result, if it succeeded.
 async fn perform_list_action(session: &mut WorkloadClient, act: ListWorkloadAction, key: &str) -> Option<HistoryValue> {
-    let item = session.shared.next_value();
+    let item = session.shared.next_unique_value();
     let (function, value) = match act {
         ListWorkloadAction::Append => (JepsenOpFunction::Append, HistoryValue::One(item)),
         ListWorkloadAction::Enqueue => (JepsenOpFunction::Enqueue, HistoryValue::One(item)),
         ListWorkloadAction::Range => (JepsenOpFunction::Range, HistoryValue::Null),
         ListWorkloadAction::Pop | ListWorkloadAction::BlockingPop => (JepsenOpFunction::Dequeue, HistoryValue::Null),
     };
-    let mode = function.is_read().then_some(ReadMode::Linearizable);
-    let call = session.invocation(function, key, HistoryEventPayload { value, mode, ..HistoryEventPayload::default() });
-    let (machine, begun) = session.begin_operation(call);
+    let mode = function.returns_value().then_some(ReadMode::Linearizable);
+    let call =
+        session.build_invocation(function, key, HistoryEventPayload { value, mode, ..HistoryEventPayload::default() });
+    let (machine, begun) = session.pick_node_and_record_invoke(call);
     let connection = session.connection(machine).redis_connection();
     let reply = match act {
         ListWorkloadAction::Append | ListWorkloadAction::Enqueue => connection.push(key, item).await,

@@ -30,7 +30,7 @@ use steadfast_cli::api::slot;
 use steadfast_cli::client::kv::Condition;
 use steadfast_cli::client::token::Token;
 use steadfast_cli::client::{Client, ClientError};
-use steadfast_cli::launch::RedisPorts;
+use steadfast_cli::launch::RedisPlainAndClusterAddrs;
 use tokio::task::JoinSet;
 
 use crate::history::{HistoryRecorder, ReadMode};
@@ -193,7 +193,7 @@ impl WorkloadKind {
     /// That is no part of the history.
     pub(crate) async fn delete_keys(self, shared: &WorkloadContext, client: &Client) {
         let elements = shared.values.load(Ordering::Relaxed);
-        let keys = if self == Self::Set { elements } else { shared.keys.used_count() };
+        let keys = if self == Self::Set { elements } else { shared.keys.total_keys_issued() };
         for key in (0..keys).map(|number| shared.key_name(number)) {
             let keys = if self == Self::Bank { bank::account_keys(&key) } else { vec![key] };
             for key in keys {
@@ -269,11 +269,11 @@ impl WorkloadContext {
         places.filter(|place| self.machines[*place].node_id().is_some()).collect()
     }
 
-    fn next_process(&self) -> u64 {
+    fn allocate_process_id(&self) -> u64 {
         self.processes.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn next_value(&self) -> u64 {
+    fn next_unique_value(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -304,7 +304,7 @@ pub(crate) struct JepsenNodeEndpoints {
     /// Where it serves clients over HTTP.
     pub(crate) endpoint: String,
     /// Where it serves those that speak the Redis protocol, if it does.
-    pub(crate) redis: Option<RedisPorts>,
+    pub(crate) redis: Option<RedisPlainAndClusterAddrs>,
     /// The id of its node; 0, which is no id: it belongs to no cluster.
     node: Arc<AtomicU32>,
 }
@@ -357,13 +357,13 @@ impl RotatingKeyPool {
         (0..).map(name).find(is_there).expect("each shard has slots, and names reach them all")
     }
 
-    fn used_count(&self) -> u64 {
+    fn total_keys_issued(&self) -> u64 {
         self.next.load(Ordering::Relaxed)
     }
 
     /// Returns a key to use once, chosen by a number between 0 and 1.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small index")]
-    fn choose(&self, fraction: f64) -> u64 {
+    fn pick_key_and_rotate_if_used_up(&self, fraction: f64) -> u64 {
         let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
         let last = active.len() - 1;
         let (number, uses) = &mut active[((fraction * (last + 1) as f64) as usize).min(last)];
@@ -392,11 +392,11 @@ mod tests {
     fn workload_key_pool_replaces_a_used_up_key_with_a_new_one() {
         let keys = RotatingKeyPool::new(6, 2, 1000);
         for _ in 0..1000 {
-            assert_eq!(keys.choose(0.0), 0);
+            assert_eq!(keys.pick_key_and_rotate_if_used_up(0.0), 0);
         }
-        assert_eq!(keys.choose(0.0), 2);
-        assert_eq!(keys.choose(0.999), 1);
-        assert_eq!(keys.used_count(), 3);
+        assert_eq!(keys.pick_key_and_rotate_if_used_up(0.0), 2);
+        assert_eq!(keys.pick_key_and_rotate_if_used_up(0.999), 1);
+        assert_eq!(keys.total_keys_issued(), 3);
     }
 
     #[test]

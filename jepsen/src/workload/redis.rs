@@ -26,8 +26,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValue, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
-    parse_value,
+    LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
+    WritePrecondition, parse_value,
 };
 
 const NOT_APPLIED_PREFIXES: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
@@ -58,7 +58,7 @@ impl WorkloadRedisConnection {
     }
 
     /// Reads keys, which may be of several shards.
-    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
+    pub(super) async fn mget(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
         let command: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
         let [values] = self.send_pipeline([&command]).await?;
         let OwnedFrame::Array(values) = values else { return Err(classify_error_reply(values)) };
@@ -85,7 +85,7 @@ impl WorkloadRedisConnection {
             return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "there is such a key".to_owned()));
         }
         expect_ok(done)?;
-        let observed = Some(ObservedValue { value, etag: String::new(), revision: None });
+        let observed = Some(ObservedValueWithEtag { value, etag: String::new(), revision: None });
         Ok(WorkloadOpSuccess { observed, ..self.success_with(HistoryValue::Null) })
     }
 
@@ -207,9 +207,9 @@ impl WorkloadRedisConnection {
 }
 
 /// Parses a value; foreign data becomes one that nobody wrote.
-fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValue>, WorkloadOpFailure> {
+fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValueWithEtag>, WorkloadOpFailure> {
     if let OwnedFrame::BulkString(bytes) = &reply {
-        return Ok(Some(ObservedValue { value: parse_value(bytes), etag: String::new(), revision: None }));
+        return Ok(Some(ObservedValueWithEtag { value: parse_value(bytes), etag: String::new(), revision: None }));
     }
     if reply == OwnedFrame::Null { Ok(None) } else { Err(classify_error_reply(reply)) }
 }

@@ -8,7 +8,7 @@ use rand::RngExt;
 use tokio::task::JoinSet;
 
 use crate::history::ReadMode;
-use crate::workload::reply::ObservedValue;
+use crate::workload::reply::ObservedValueWithEtag;
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext, WorkloadKind};
 
@@ -18,7 +18,7 @@ const TTL_MS: std::ops::RangeInclusive<u64> = 50..=5000;
 const ALL_EXPIRED_AFTER: Duration = Duration::from_millis(5500);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum RegisterAction {
+pub(super) enum RegisterWorkloadOpKind {
     Read(ReadMode),
     Write,
     WriteWithTtl,
@@ -31,9 +31,9 @@ pub(super) enum RegisterAction {
 }
 
 /// In percent.
-pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterAction, u32)] {
+pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkloadOpKind, u32)] {
     use ReadMode::{Lease, Linearizable, Stale};
-    use RegisterAction::{CasLastSeen, Delete, Increment, Read, ReadCounter, ReadThenCas, Write, WriteWithTtl};
+    use RegisterWorkloadOpKind::{CasLastSeen, Delete, Increment, Read, ReadCounter, ReadThenCas, Write, WriteWithTtl};
     match workload {
         WorkloadKind::Register | WorkloadKind::Cache => &[
             (Read(Linearizable), 35),
@@ -62,40 +62,40 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterActio
 }
 
 /// Runs until stopped. How an operation ended is in the history, and a client goes on in any case.
-pub(super) async fn run_register_client(mut session: WorkloadClient, mix: &'static [(RegisterAction, u32)]) {
+pub(super) async fn run_register_client(mut session: WorkloadClient, mix: &'static [(RegisterWorkloadOpKind, u32)]) {
     // What this client saw last of a key: a value, or that there was none.
-    let mut seen: BTreeMap<String, Option<ObservedValue>> = BTreeMap::new();
+    let mut seen: BTreeMap<String, Option<ObservedValueWithEtag>> = BTreeMap::new();
     while !session.shared.is_stopped() {
         let key = session.choose_key();
-        let value = session.shared.next_value();
+        let value = session.shared.next_unique_value();
         let saw = match session.pick_action(mix) {
-            RegisterAction::Read(mode) => session.read(&key, mode).await,
-            RegisterAction::Write => {
+            RegisterWorkloadOpKind::Read(mode) => session.read(&key, mode).await,
+            RegisterWorkloadOpKind::Write => {
                 session.write(&key, value, None).await;
                 continue;
             }
-            RegisterAction::WriteWithTtl => {
+            RegisterWorkloadOpKind::WriteWithTtl => {
                 let ttl_ms = ttl_ms_from_fraction(session.random.random());
                 session.write(&key, value, Some(ttl_ms)).await;
                 continue;
             }
-            RegisterAction::Delete => {
+            RegisterWorkloadOpKind::Delete => {
                 session.delete(&key).await;
                 continue;
             }
-            RegisterAction::ReadThenCas => match session.read(&key, ReadMode::Linearizable).await {
+            RegisterWorkloadOpKind::ReadThenCas => match session.read(&key, ReadMode::Linearizable).await {
                 Ok(saw) => session.cas(&key, saw, value).await,
                 Err(kind) => Err(kind),
             },
-            RegisterAction::CasLastSeen => match seen.remove(&key) {
+            RegisterWorkloadOpKind::CasLastSeen => match seen.remove(&key) {
                 Some(saw) => session.cas(&key, saw, value).await,
                 None => session.read(&key, ReadMode::Stale).await,
             },
-            RegisterAction::Increment => {
+            RegisterWorkloadOpKind::Increment => {
                 session.increment(&key).await;
                 continue;
             }
-            RegisterAction::ReadCounter => session.read_counter(&key).await,
+            RegisterWorkloadOpKind::ReadCounter => session.read_counter(&key).await,
         };
         if let Ok(saw) = saw {
             seen.insert(key, saw);
@@ -113,7 +113,7 @@ pub(super) async fn read_all_registers(workload: WorkloadKind, shared: &Arc<Work
         for reader in 0..FINAL_READERS {
             let mut session = WorkloadClient::for_final_reads(shared, reader, machine);
             readers.spawn(async move {
-                let used = session.shared.keys.used_count();
+                let used = session.shared.keys.total_keys_issued();
                 for number in (reader as u64..used).step_by(FINAL_READERS) {
                     let key = session.shared.key_name(number);
                     for _ in 0..FINAL_READ_ATTEMPTS {

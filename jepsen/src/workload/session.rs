@@ -14,7 +14,7 @@ use crate::history::{
 };
 use crate::workload::connection::WorkloadConnection;
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValue, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
+    LeaderHintFromReply, ObservedValueWithEtag, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
 };
 use crate::workload::{JepsenNodeEndpoints, WorkloadContext, WorkloadProtocol, redis};
 
@@ -82,7 +82,7 @@ impl WorkloadClient {
         Self {
             shared: Arc::clone(shared),
             random: StdRng::seed_from_u64(shared.seed.wrapping_add(number as u64)),
-            process: shared.next_process(),
+            process: shared.allocate_process_id(),
             connections: shared.machines.iter().map(connect).collect(),
             route,
         }
@@ -94,7 +94,7 @@ impl WorkloadClient {
     }
 
     pub(super) fn choose_key(&mut self) -> String {
-        let number = self.shared.keys.choose(self.random.random());
+        let number = self.shared.keys.pick_key_and_rotate_if_used_up(self.random.random());
         self.shared.key_name(number)
     }
 
@@ -111,11 +111,16 @@ impl WorkloadClient {
     }
 
     /// Reads a key. Over Redis each read is linearizable.
-    pub(super) async fn read(&mut self, key: &str, mode: ReadMode) -> Result<Option<ObservedValue>, HistoryEventType> {
+    pub(super) async fn read(
+        &mut self,
+        key: &str,
+        mode: ReadMode,
+    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
         let is_http = self.shared.protocol == WorkloadProtocol::Http;
         let mode = if is_http { mode } else { ReadMode::Linearizable };
         let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
-        let (machine, begun) = self.begin_operation(self.invocation(JepsenOpFunction::Read, key, asked));
+        let (machine, begun) =
+            self.pick_node_and_record_invoke(self.build_invocation(JepsenOpFunction::Read, key, asked));
         let read = self.connections[machine].get(key, mode).await;
         self.complete_operation(begun, key, read, false).await
     }
@@ -123,7 +128,7 @@ impl WorkloadClient {
     /// Stores a value, with an optional ttl.
     pub(super) async fn write(&mut self, key: &str, value: u64, ttl_ms: Option<u64>) -> HistoryEventType {
         let asked = HistoryEventPayload { value: HistoryValue::One(value), ttl_ms, ..HistoryEventPayload::default() };
-        let call = self.invocation(JepsenOpFunction::Write, key, asked);
+        let call = self.build_invocation(JepsenOpFunction::Write, key, asked);
         self.put_and_record(call, key, value, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
@@ -131,19 +136,19 @@ impl WorkloadClient {
     pub(super) async fn cas(
         &mut self,
         key: &str,
-        saw: Option<ObservedValue>,
+        saw: Option<ObservedValueWithEtag>,
         value: u64,
-    ) -> Result<Option<ObservedValue>, HistoryEventType> {
+    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
         let pair = HistoryValue::Pair(saw.as_ref().map(|saw| saw.value), value);
         let revision = saw.as_ref().and_then(|saw| saw.revision);
         let asked = HistoryEventPayload { value: pair, revision, ..HistoryEventPayload::default() };
-        let call = self.invocation(JepsenOpFunction::Cas, key, asked);
+        let call = self.build_invocation(JepsenOpFunction::Cas, key, asked);
         self.put_and_record(call, key, value, saw.map_or(WritePrecondition::Absent, WritePrecondition::Unchanged)).await
     }
 
     pub(super) async fn add_set_element(&mut self, key: &str, element: u64) -> HistoryEventType {
         let asked = HistoryEventPayload { value: HistoryValue::One(element), ..HistoryEventPayload::default() };
-        let call = self.invocation(JepsenOpFunction::Add, key, asked);
+        let call = self.build_invocation(JepsenOpFunction::Add, key, asked);
         self.put_and_record(call, key, element, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
@@ -153,9 +158,9 @@ impl WorkloadClient {
         key: &str,
         value: u64,
         expected: WritePrecondition,
-    ) -> Result<Option<ObservedValue>, HistoryEventType> {
+    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
         let (noted, ttl_ms) = (call.request.value.clone(), call.request.ttl_ms);
-        let (machine, begun) = self.begin_operation(call);
+        let (machine, begun) = self.pick_node_and_record_invoke(call);
         let sized = (value, self.shared.value_bytes);
         let mut stored = self.connections[machine].put(key, sized, ttl_ms, expected).await;
         if let Ok(reply) = &mut stored {
@@ -165,29 +170,41 @@ impl WorkloadClient {
     }
 
     pub(super) async fn delete(&mut self, key: &str) {
-        let (machine, begun) =
-            self.begin_operation(self.invocation(JepsenOpFunction::Delete, key, HistoryEventPayload::default()));
+        let (machine, begun) = self.pick_node_and_record_invoke(self.build_invocation(
+            JepsenOpFunction::Delete,
+            key,
+            HistoryEventPayload::default(),
+        ));
         let deleted = self.connections[machine].delete(key).await;
         drop(self.complete_operation(begun, key, deleted, true).await);
     }
 
     pub(super) async fn increment(&mut self, key: &str) {
-        let (machine, begun) =
-            self.begin_operation(self.invocation(JepsenOpFunction::Increment, key, HistoryEventPayload::default()));
+        let (machine, begun) = self.pick_node_and_record_invoke(self.build_invocation(
+            JepsenOpFunction::Increment,
+            key,
+            HistoryEventPayload::default(),
+        ));
         let counted = self.connections[machine].increment(key).await;
         drop(self.complete_operation(begun, key, counted, true).await);
     }
 
-    pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValue>, HistoryEventType> {
+    pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
         let mode = ReadMode::Linearizable;
         let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
-        let (machine, begun) = self.begin_operation(self.invocation(JepsenOpFunction::Count, key, asked));
+        let (machine, begun) =
+            self.pick_node_and_record_invoke(self.build_invocation(JepsenOpFunction::Count, key, asked));
         let read = self.connections[machine].get(key, mode).await;
         self.complete_operation(begun, key, read, false).await
     }
 
     /// `key`: empty for what is done to none.
-    pub(super) fn invocation(&self, function: JepsenOpFunction, key: &str, request: HistoryEventPayload) -> Invocation {
+    pub(super) fn build_invocation(
+        &self,
+        function: JepsenOpFunction,
+        key: &str,
+        request: HistoryEventPayload,
+    ) -> Invocation {
         let key = Some(key.to_owned()).filter(|key| !key.is_empty());
         Invocation { process: self.process, function, key, request }
     }
@@ -197,7 +214,7 @@ impl WorkloadClient {
     }
 
     /// Chooses a machine, and records the invocation.
-    pub(super) fn begin_operation(&mut self, mut call: Invocation) -> (usize, PendingInvocation) {
+    pub(super) fn pick_node_and_record_invoke(&mut self, mut call: Invocation) -> (usize, PendingInvocation) {
         let machine = match &self.route {
             WorkloadNodeChoice::Fixed(machine) => Some(*machine),
             WorkloadNodeChoice::Any => None,
@@ -210,14 +227,14 @@ impl WorkloadClient {
             }
         };
         let machine = machine.unwrap_or_else(|| self.random.random_range(0..self.connections.len()));
-        let machine = self.prefer_member(machine);
+        let machine = self.usually_swap_spare_for_member(machine);
         call.request.node = self.shared.machines[machine].node_id();
         (machine, self.shared.recorder.invoke(call))
     }
 
     /// Returns this machine if its node is a member, otherwise usually a member: unanswerable
     /// requests test little.
-    fn prefer_member(&mut self, machine: usize) -> usize {
+    fn usually_swap_spare_for_member(&mut self, machine: usize) -> usize {
         if self.shared.machines[machine].node_id().is_some() || self.random.random_range(0..NON_MEMBER_ONE_IN) == 0 {
             return machine;
         }
@@ -235,7 +252,7 @@ impl WorkloadClient {
         key: &str,
         said: Result<WorkloadOpSuccess, WorkloadOpFailure>,
         mutates: bool,
-    ) -> Result<Option<ObservedValue>, HistoryEventType> {
+    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
         self.update_leader(key, said.as_ref().map_or_else(|failure| failure.leader, |reply| reply.leader));
         let (recorder, counts) = (&self.shared.recorder, &self.shared.counts);
         let WorkloadOpFailure { kind, why, current, .. } = match said {
@@ -252,7 +269,7 @@ impl WorkloadClient {
         if mutates && kind == HistoryEventType::Info {
             recorder.complete(begun, Completion::Info(why));
             counts.info.fetch_add(1, Ordering::Relaxed);
-            self.process = self.shared.next_process();
+            self.process = self.shared.allocate_process_id();
             return Err(HistoryEventType::Info);
         }
         // Reads have no effect, so an unanswered one is a `fail`.

@@ -40,7 +40,7 @@ pub(super) async fn run_set_client(mut session: WorkloadClient) {
             one_of = LIST_ONE_IN;
             continue;
         }
-        let element = session.shared.next_value();
+        let element = session.shared.next_unique_value();
         let key = session.shared.key_name(element);
         // How it ended is in the history; the next element is another.
         let is_unknown = session.add_set_element(&key, element).await == HistoryEventType::Info;
@@ -74,15 +74,15 @@ pub(super) async fn read_whole_set(shared: &Arc<WorkloadContext>) {
     for machine in shared.member_indexes() {
         let mut session = WorkloadClient::for_final_reads(shared, machine, machine);
         if !session.may_list_keys() || !list_all_pages(&mut session, PAGE_MAX, FINAL_READ_ATTEMPTS).await {
-            read_set_by_key(shared, machine).await;
+            read_set_one_key_per_element(shared, machine).await;
         }
     }
 }
 
-async fn read_set_by_key(shared: &Arc<WorkloadContext>, machine: usize) {
+async fn read_set_one_key_per_element(shared: &Arc<WorkloadContext>, machine: usize) {
     let elements = shared.values.load(Ordering::Relaxed);
     let (node, mode) = (shared.machines[machine].node_id(), Some(ReadMode::Linearizable));
-    let (process, function) = (shared.next_process(), JepsenOpFunction::ReadAll);
+    let (process, function) = (shared.allocate_process_id(), JepsenOpFunction::ReadAll);
     let request = HistoryEventPayload { mode, node, ..HistoryEventPayload::default() };
     let begun = shared.recorder.invoke(Invocation { process, function, key: None, request });
     let mut readers = JoinSet::new();
@@ -122,10 +122,11 @@ impl WorkloadClient {
         let listing = Listing { prefix, values: true, limit: Some(limit) };
         let mode = Some(ReadMode::Linearizable);
         let asked = HistoryEventPayload { value: after, mode, ..HistoryEventPayload::default() };
-        let (machine, begun) = self.begin_operation(self.invocation(JepsenOpFunction::List, "", asked));
+        let (machine, begun) =
+            self.pick_node_and_record_invoke(self.build_invocation(JepsenOpFunction::List, "", asked));
         let read = self.connection(machine).http_client().list(&listing, cursor).await;
         let elements: Vec<_> = read.iter().flat_map(|page| &page.items).collect();
-        let elements: Vec<_> = elements.into_iter().map(|item| self.element_of_item(item)).collect();
+        let elements: Vec<_> = elements.into_iter().map(|item| self.parse_listed_set_element(item)).collect();
         let next = read.as_ref().ok().and_then(|page| page.cursor.clone());
         let last = elements.last().copied();
         let reply = read.map_err(Into::into).map(|page| {
@@ -143,7 +144,7 @@ impl WorkloadClient {
     }
 
     /// Returns the element that a key in a list stands for: what it holds, if that is what it must.
-    fn element_of_item(&self, item: &ListItem) -> u64 {
+    fn parse_listed_set_element(&self, item: &ListItem) -> u64 {
         let element = parse_value(item.value.as_deref().unwrap_or_default().as_bytes());
         let is_its = item.key.as_ref() == Some(&self.shared.key_name(element));
         if is_its { element } else { UNPARSABLE_VALUE }
@@ -155,7 +156,7 @@ impl WorkloadClient {
         let keys: Vec<_> = elements.iter().map(|element| self.shared.key_name(*element)).collect();
         let mut attempt = 1;
         loop {
-            match self.connection(machine).get_all(&keys).await {
+            match self.connection(machine).get_many(&keys).await {
                 Ok(values) => return Ok(values.into_iter().flatten().collect()),
                 Err(failure) if attempt == FINAL_READ_ATTEMPTS => {
                     return Err(format!("{} cannot be read: {}", keys[0], failure.why));

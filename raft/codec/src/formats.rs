@@ -79,7 +79,7 @@ pub struct ValidatedListCodec<T>(pub LengthPrefixedListCodec, pub fn(&[T]) -> bo
 
 impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for ValidatedListCodec<T> {
     fn put(&self, items: &Vec<T>, out: &mut impl ByteSink) {
-        out.require(|| self.1(items), self.2);
+        out.assert_encodable(|| self.1(items), self.2);
         self.0.put(items, out);
     }
 

@@ -129,7 +129,7 @@ encoding!(for Bytes, |bytes, out| out.put_bytes32(bytes), |input| {
 
 encoding!(for String,
 |text, out| {
-    out.require(|| text.len() <= limits::TEXT_BYTES_MAX, "text");
+    out.assert_encodable(|| text.len() <= limits::TEXT_BYTES_MAX, "text");
     out.put_bytes16(text.as_bytes());
 },
 |input| {
@@ -213,7 +213,7 @@ const TTL_MS_RANGE: RangeInclusive<u64> = 1..=limits::TTL_MS_MAX;
 
 encoding!(for TtlMs,
 |ttl, out| {
-    out.require(|| TTL_MS_RANGE.contains(&ttl.0), "time to live");
+    out.assert_encodable(|| TTL_MS_RANGE.contains(&ttl.0), "time to live");
     ttl.0.put(out);
 },
 |input| match input.read()? {

@@ -71,7 +71,7 @@ pub trait Encode {
     ///
     /// # Panics
     ///
-    /// If the value breaks a bound that is checked with [`ByteSink::require`].
+    /// If the value breaks a bound that is checked with [`ByteSink::assert_encodable`].
     fn put(&self, out: &mut impl ByteSink);
 
     /// Returns how many bytes [`Encode::put`] writes. It neither allocates nor checks bounds.
@@ -116,7 +116,7 @@ pub trait ByteSink: Sized {
     /// Panics unless `holds`: the caller should have validated the value. Skipped when only
     /// measuring, so that callers can measure a value before they validate it.
     #[inline]
-    fn require(&self, holds: impl FnOnce() -> bool, what: &str) {
+    fn assert_encodable(&self, holds: impl FnOnce() -> bool, what: &str) {
         assert!(holds(), "cannot encode: a {what} is out of bounds");
     }
 
@@ -124,7 +124,7 @@ pub trait ByteSink: Sized {
     #[inline]
     fn put_len16(&mut self, len: usize) {
         let len = u16::try_from(len);
-        self.require(|| len.is_ok(), "16-bit length");
+        self.assert_encodable(|| len.is_ok(), "16-bit length");
         len.unwrap_or_default().put(self);
     }
 
@@ -132,7 +132,7 @@ pub trait ByteSink: Sized {
     #[inline]
     fn put_len32(&mut self, len: usize) {
         let len = u32::try_from(len);
-        self.require(|| len.is_ok(), "32-bit length");
+        self.assert_encodable(|| len.is_ok(), "32-bit length");
         len.unwrap_or_default().put(self);
     }
 
@@ -238,7 +238,7 @@ impl ByteSink for CountingSink {
     }
 
     #[inline]
-    fn require(&self, _holds: impl FnOnce() -> bool, _what: &str) {}
+    fn assert_encodable(&self, _holds: impl FnOnce() -> bool, _what: &str) {}
 }
 
 impl<B: Buf + AsRef<[u8]>> ByteSource for B {
@@ -260,9 +260,9 @@ impl<B: Buf + AsRef<[u8]>> ByteSource for B {
 
 /// A sink or source whose integers are little-endian, as those of the write-ahead log are.
 #[derive(Debug)]
-pub struct LittleEndian<T>(pub T);
+pub struct LittleEndianSinkOrSource<T>(pub T);
 
-impl<S: ByteSink> ByteSink for LittleEndian<&mut S> {
+impl<S: ByteSink> ByteSink for LittleEndianSinkOrSource<&mut S> {
     const LITTLE_ENDIAN: bool = true;
 
     #[inline]
@@ -271,7 +271,7 @@ impl<S: ByteSink> ByteSink for LittleEndian<&mut S> {
     }
 }
 
-impl<S: ByteSource> ByteSource for LittleEndian<S> {
+impl<S: ByteSource> ByteSource for LittleEndianSinkOrSource<S> {
     const LITTLE_ENDIAN: bool = true;
 
     #[inline]

@@ -25,7 +25,7 @@ pub(super) fn create_cjson_library(lua: &Lua, running: &Rc<ScriptRunState>) -> m
         let text = text.as_bytes();
         let mut reader = JsonParser { lua, running: &reading, text: &text, offset: 0 };
         let value = reader.parse_value(0)?;
-        match reader.peek_token() {
+        match reader.skip_spaces_and_peek_byte() {
             None => Ok(value),
             Some(_) => Err(reader.unexpected_token("the end")),
         }
@@ -56,7 +56,7 @@ impl JsonEncoder<'_> {
                 let why = format!("Cannot serialise, excessive nesting ({})", depth + 1);
                 return Err(error_with_location(self.lua, &why));
             }
-            Value::Table(table) => match array_len(self.lua, table)? {
+            Value::Table(table) => match table_len_if_json_array(self.lua, table)? {
                 Some(places) => {
                     self.out.push(b'[');
                     for place in 1..=places {
@@ -142,7 +142,7 @@ impl JsonEncoder<'_> {
 }
 
 /// Returns a table's length, if it is an array.
-fn array_len(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
+fn table_len_if_json_array(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
     let (mut items, mut places) = (0_usize, 0);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0.as_usize() {
@@ -168,7 +168,7 @@ struct JsonParser<'a> {
 
 impl JsonParser<'_> {
     /// Peeks at the first byte of the next token.
-    fn peek_token(&mut self) -> Option<u8> {
+    fn skip_spaces_and_peek_byte(&mut self) -> Option<u8> {
         let rest = &self.text[self.offset..];
         let spaces = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
         self.offset += spaces.count();
@@ -176,7 +176,7 @@ impl JsonParser<'_> {
     }
 
     fn unexpected_token(&mut self, wanted: &str) -> mlua::Error {
-        let found = match self.peek_token() {
+        let found = match self.skip_spaces_and_peek_byte() {
             None => "T_END",
             Some(b'{') => "T_OBJ_BEGIN",
             Some(b'}') => "T_OBJ_END",
@@ -193,7 +193,7 @@ impl JsonParser<'_> {
 
     fn parse_value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.running.check_limits(0)?;
-        match self.peek_token() {
+        match self.skip_spaces_and_peek_byte() {
             Some(b'{' | b'[') if depth == DEPTH_MAX => {
                 let why = format!("Found too many nested data structures ({})", depth + 1);
                 Err(error_with_location(self.lua, &why))
@@ -218,13 +218,13 @@ impl JsonParser<'_> {
     fn parse_array(&mut self, depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         self.offset += 1;
-        if self.peek_token() == Some(b']') {
+        if self.skip_spaces_and_peek_byte() == Some(b']') {
             self.offset += 1;
             return Ok(Value::Table(table));
         }
         for place in 1.. {
             table.raw_seti(place, self.parse_value(depth)?)?;
-            match self.peek_token() {
+            match self.skip_spaces_and_peek_byte() {
                 Some(b',') => self.offset += 1,
                 Some(b']') => break,
                 _ => return Err(self.unexpected_token("comma or array end")),
@@ -237,21 +237,21 @@ impl JsonParser<'_> {
     fn parse_object(&mut self, depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
         self.offset += 1;
-        if self.peek_token() == Some(b'}') {
+        if self.skip_spaces_and_peek_byte() == Some(b'}') {
             self.offset += 1;
             return Ok(Value::Table(table));
         }
         loop {
-            if self.peek_token() != Some(b'"') {
+            if self.skip_spaces_and_peek_byte() != Some(b'"') {
                 return Err(self.unexpected_token("object key string"));
             }
             let name = self.lua.create_string(self.parse_string()?)?;
-            if self.peek_token() != Some(b':') {
+            if self.skip_spaces_and_peek_byte() != Some(b':') {
                 return Err(self.unexpected_token("colon"));
             }
             self.offset += 1;
             table.raw_set(name, self.parse_value(depth)?)?;
-            match self.peek_token() {
+            match self.skip_spaces_and_peek_byte() {
                 Some(b',') => self.offset += 1,
                 Some(b'}') => break,
                 _ => return Err(self.unexpected_token("comma or object end")),

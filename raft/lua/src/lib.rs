@@ -36,7 +36,7 @@ use sha1::{Digest, Sha1};
 use steadfast_codec::limits;
 use steadfast_state::commands::script::{NEEDS_FULL_RUN, NO_SCRIPT, ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::context::SeededRng;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
 
@@ -72,7 +72,7 @@ thread_local! {
 pub fn run_script(
     script: &ScriptInvocation<'_>,
     mut stage: ScriptScratchKeyspace,
-) -> (Result<CallReply, Failure>, ScriptScratchKeyspace) {
+) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
     if script.is_hash {
         return (Err(NO_SCRIPT), stage);
     }
@@ -82,7 +82,7 @@ pub fn run_script(
     INTERPRETER.with_borrow_mut(|kept| {
         let interpreter = kept.get_or_insert_with(|| LuaInterpreter::new().expect("Lua starts"));
         let ran = interpreter.run_script(script, stage);
-        if interpreter.has_excess_garbage() {
+        if interpreter.is_memory_high_after_gc() {
             *kept = None;
         }
         ran
@@ -104,7 +104,7 @@ pub fn check_syntax(text: &[u8]) -> Result<(), Failure> {
     let read = Lua::new_with(StdLib::NONE, LuaOptions::default())
         .and_then(|lua| lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX).map(|_| lua))
         .map_err(|error| Failure::from(error.to_string()))?;
-    compile(&read, text).map(drop)
+    compile_with_read_only_flag(&read, text).map(drop)
 }
 
 /// State shared by the functions that scripts call.
@@ -139,7 +139,7 @@ impl ScriptRunState {
     }
 
     /// Notes that it ran out of memory, if Lua's error says so. Lua 5.1 has only the message for that.
-    fn note_memory_error(&self, why: &Value) {
+    fn set_limit_error_if_oom(&self, why: &Value) {
         let is_memory = match why {
             Value::String(text) => *text == NO_MEMORY,
             Value::Error(error) => error_message(error) == NO_MEMORY,
@@ -151,8 +151,8 @@ impl ScriptRunState {
     }
 
     /// Whether the script must not catch the error `why`.
-    fn is_fatal(&self, why: &Value) -> bool {
-        self.note_memory_error(why);
+    fn is_timeout_or_limit_error(&self, why: &Value) -> bool {
+        self.set_limit_error_if_oom(why);
         self.is_timed_out.get() || self.limit_error.borrow().is_some()
     }
 
@@ -234,7 +234,7 @@ impl LuaInterpreter {
             is_resp3: Cell::new(false),
             rng: Cell::new(SeededRng::new(0)),
         });
-        let native = create_native_table(&lua, &running)?;
+        let native = create_prelude_helpers_table(&lua, &running)?;
         native.set("cjson", json::create_cjson_library(&lua, &running)?)?;
         native.set("cmsgpack", msgpack::create_cmsgpack_library(&lua, &running)?)?;
         native.set("struct", struct_pack::create_struct_library(&lua)?)?;
@@ -250,7 +250,7 @@ impl LuaInterpreter {
     }
 
     /// Whether so much garbage remains that a new interpreter is better.
-    fn has_excess_garbage(&self) -> bool {
+    fn is_memory_high_after_gc(&self) -> bool {
         limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory()
             && (self.lua.gc_collect().is_err() || limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory())
     }
@@ -259,7 +259,7 @@ impl LuaInterpreter {
         &mut self,
         script: &ScriptInvocation<'_>,
         mut stage: ScriptScratchKeyspace,
-    ) -> (Result<CallReply, Failure>, ScriptScratchKeyspace) {
+    ) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace) {
         let only_reads = match self.get_or_compile(script.text) {
             Ok(ready) => ready.is_read_only,
             Err(why) => return (Err(why), stage),
@@ -280,7 +280,7 @@ impl LuaInterpreter {
         (result, self.running.stage.take())
     }
 
-    fn call_script(&mut self, script: &ScriptInvocation<'_>) -> Result<CallReply, Failure> {
+    fn call_script(&mut self, script: &ScriptInvocation<'_>) -> Result<RedisReply, Failure> {
         let chunk = self.get_or_compile(script.text)?.chunk.clone();
         // One at a time: mlua can hold only a few thousand references at once.
         let list = |words: &[Bytes]| {
@@ -300,13 +300,13 @@ impl LuaInterpreter {
             Ok((_, Some(reply), _)) => reply,
             Ok((_, None, why)) => {
                 // Lua calls no error handler for that one.
-                self.running.note_memory_error(&why);
+                self.running.set_limit_error_if_oom(&why);
                 let why = why.as_string().map(mlua::LuaString::to_string_lossy);
                 Err(Failure::parse(&why.unwrap_or_default()))
             }
             Err(error) => {
                 let (hash, why) = (sha1_hex(script.text), error_message(&error));
-                self.running.note_memory_error(&Value::Error(error.into()));
+                self.running.set_limit_error_if_oom(&Value::Error(error.into()));
                 Err(format!("Error running script {hash}: {why}; nothing was changed").into())
             }
         }
@@ -315,7 +315,7 @@ impl LuaInterpreter {
     fn get_or_compile(&mut self, text: &Bytes) -> Result<&CompiledScript, Failure> {
         let hash = xxhash_rust::xxh3::xxh3_64(text);
         if self.compiled.get(&hash).is_none_or(|ready| ready.text != text) {
-            let (chunk, is_read_only) = compile(&self.lua, text)?;
+            let (chunk, is_read_only) = compile_with_read_only_flag(&self.lua, text)?;
             if COMPILED_SCRIPTS_MAX <= self.compiled.len() {
                 self.compiled.clear();
             }
@@ -336,8 +336,8 @@ fn thread_cpu_time() -> Duration {
 }
 
 /// Compiles a script. Also returns whether it declares that it does not write.
-fn compile(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
-    let (text, only_reads) = parse_shebang(text)?;
+fn compile_with_read_only_flag(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
+    let (text, only_reads) = split_body_and_no_writes_flag(text)?;
     let chunk = lua.load(text).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text).into_function();
     let chunk = chunk
         .map_err(|error| Failure::from(format!("Error compiling script (new function): {}", error_message(&error))))?;
@@ -345,7 +345,7 @@ fn compile(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
 }
 
 /// Parses a first line like `#!lua flags=no-writes`. It is left empty, to preserve the line numbers.
-fn parse_shebang(text: &[u8]) -> Result<(&[u8], bool), Failure> {
+fn split_body_and_no_writes_flag(text: &[u8]) -> Result<(&[u8], bool), Failure> {
     if !text.starts_with(b"#!") {
         return Ok((text, false));
     }
@@ -376,14 +376,14 @@ fn parse_shebang(text: &[u8]) -> Result<(&[u8], bool), Failure> {
 }
 
 /// Returns the functions that the prelude builds upon.
-fn create_native_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
+fn create_prelude_helpers_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
     let native = lua.create_table()?;
     native.set("redis", create_redis_table(lua, running)?)?;
-    native.set("text", lua.create_function(|lua, why: Value| to_caught_value(lua, why))?)?;
+    native.set("text", lua.create_function(|lua, why: Value| normalize_pcall_error(lua, why))?)?;
     let watch = Rc::clone(running);
     native.set("failed", lua.create_function(move |lua, why| format_script_error(lua, &watch, &why))?)?;
     let watch = Rc::clone(running);
-    native.set("is_fatal", lua.create_function(move |_, why: Value| Ok(watch.is_fatal(&why)))?)?;
+    native.set("is_fatal", lua.create_function(move |_, why: Value| Ok(watch.is_timeout_or_limit_error(&why)))?)?;
     let load = |lua: &Lua, (text, name): (mlua::LuaString, mlua::LuaString)| {
         let (text, name) = (text.as_bytes().to_vec(), name.to_string_lossy());
         let chunk = lua.load(text).set_name(name).set_mode(ChunkMode::Text);
@@ -411,9 +411,9 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
         let call = move |lua: &Lua, args: MultiValue| {
             running.check_limits(0)?;
             let output = execute_redis_call(&running, &args);
-            let is_fatal = limit::exceeded(&output).map(|why| running.set_limit_error(why.clone())).is_some();
+            let is_fatal = limit::as_limit_failure(&output).map(|why| running.set_limit_error(why.clone())).is_some();
             match output {
-                CallReply::Failed(why) if raises || is_fatal => Err(Error::external(why)),
+                RedisReply::Failed(why) if raises || is_fatal => Err(Error::external(why)),
                 output => value::reply_to_lua(lua, &output, running.is_resp3.get()),
             }
         };
@@ -449,8 +449,8 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
     Ok(redis)
 }
 
-fn execute_redis_call(running: &ScriptRunState, args: &MultiValue) -> CallReply {
-    let failed = |why| CallReply::Failed(Failure::from(why));
+fn execute_redis_call(running: &ScriptRunState, args: &MultiValue) -> RedisReply {
+    let failed = |why| RedisReply::Failed(Failure::from(why));
     let Some(args) = args.iter().map(value::to_command_arg).collect::<Option<Vec<_>>>() else {
         return failed("Lua redis lib command arguments must be strings or integers");
     };
@@ -503,12 +503,12 @@ fn math_random(lua: &Lua, running: &ScriptRunState, bounds: &MultiValue) -> mlua
 
 /// Builds an error with the script's location, as Lua does.
 fn error_with_location(lua: &Lua, why: &str) -> Error {
-    let place = script_location(lua).map(|(source, line)| format!("{}:{line}: ", &source[1..]));
+    let place = current_script_source_and_line(lua).map(|(source, line)| format!("{}:{line}: ", &source[1..]));
     Error::runtime(format!("{}{why}", place.unwrap_or_default()))
 }
 
 /// Returns the running script's source and line, whatever it has called.
-fn script_location(lua: &Lua) -> Option<(String, usize)> {
+fn current_script_source_and_line(lua: &Lua) -> Option<(String, usize)> {
     (1..=NATIVE_FRAMES_MAX).find_map(|level| {
         let place = lua.inspect_stack(level, |debug| {
             let source = debug.source().source.map(std::borrow::Cow::into_owned);
@@ -529,7 +529,7 @@ fn error_message(error: &Error) -> String {
 }
 
 /// Returns what a script catches: the text of an error that has one.
-fn to_caught_value(lua: &Lua, why: Value) -> mlua::Result<Value> {
+fn normalize_pcall_error(lua: &Lua, why: Value) -> mlua::Result<Value> {
     match &why {
         Value::Error(error) => Ok(Value::String(lua.create_string(error_message(error))?)),
         Value::Table(table) => {
@@ -554,7 +554,7 @@ fn strip_prelude_location(text: &[u8]) -> &[u8] {
 
 /// Handles the error that ends a script: notes where it was raised, and returns its text.
 fn format_script_error(lua: &Lua, running: &ScriptRunState, why: &Value) -> mlua::Result<mlua::LuaString> {
-    running.note_memory_error(why);
+    running.set_limit_error_if_oom(why);
     let err = |table: &Table| table.raw_get::<Option<mlua::LuaString>>("err").ok().flatten();
     let failure = match why {
         Value::Table(table) => {
@@ -565,7 +565,7 @@ fn format_script_error(lua: &Lua, running: &ScriptRunState, why: &Value) -> mlua
         other => other.to_string()?.into(),
     };
     let text = lua.create_string(failure.to_string())?;
-    running.error_location.replace(script_location(lua));
+    running.error_location.replace(current_script_source_and_line(lua));
     Ok(text)
 }
 

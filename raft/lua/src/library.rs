@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::access::UserRights;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::library::{FunctionLibrary, LibraryFunction};
 use steadfast_state::entry::request::BatchExecutionContext;
 use steadfast_state::failure::Failure;
@@ -44,11 +44,11 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
     let script = ScriptInvocation { text, is_hash: false, is_read_only: true, keys: &[], args: &[], operation: None };
     let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default()), ..Default::default() };
     let (listed, _) = super::run_script(&script, ScriptScratchKeyspace::new(Keyspace::default(), &no_rights));
-    let CallReply::List(listed) = listed? else { return Err("No functions registered".into()) };
+    let RedisReply::List(listed) = listed? else { return Err("No functions registered".into()) };
     if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
         return Err(if listed.is_empty() { "No functions registered" } else { "Too many functions registered" }.into());
     }
-    let functions: Vec<_> = listed.iter().map(parse_function).collect::<Result<_, _>>()?;
+    let functions: Vec<_> = listed.iter().map(parse_function_metadata).collect::<Result<_, _>>()?;
     let is_repeated = |at: usize| functions[..at].iter().any(|it| it.name.eq_ignore_ascii_case(&functions[at].name));
     if (0..functions.len()).any(is_repeated) {
         return Err("Function already exists in the library".into());
@@ -76,13 +76,13 @@ fn split_first_line(code: &[u8]) -> (&[u8], &[u8]) {
     code.split_at(code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len()))
 }
 
-fn parse_function(listed: &CallReply) -> Result<LibraryFunction, Failure> {
-    let text = |part: &CallReply| match part {
-        CallReply::Bytes(it) if it.len() <= limits::TEXT_BYTES_MAX => String::from_utf8(it.to_vec()).ok(),
+fn parse_function_metadata(listed: &RedisReply) -> Result<LibraryFunction, Failure> {
+    let text = |part: &RedisReply| match part {
+        RedisReply::Bytes(it) if it.len() <= limits::TEXT_BYTES_MAX => String::from_utf8(it.to_vec()).ok(),
         _ => None,
     };
     let texts: Option<Vec<_>> = match listed {
-        CallReply::List(parts) => parts.iter().map(text).collect(),
+        RedisReply::List(parts) => parts.iter().map(text).collect(),
         _ => None,
     };
     let Some([name, description, flags @ ..]) = texts.as_deref() else {

@@ -24,7 +24,7 @@ pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<S
         type LuaStringFindArgs = (LuaString, LuaString, Option<i64>, Option<bool>);
         let find = move |lua: &Lua, (text, pattern, from, is_plain): LuaStringFindArgs| {
             let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-            let from = start_offset(from.unwrap_or(1), text.len());
+            let from = lua_index_to_byte_offset(from.unwrap_or(1), text.len());
             let has_special = truncate_at_nul(&pattern).iter().any(|byte| SPECIAL_CHARS.contains(byte));
             if is_find && (is_plain == Some(true) || !has_special) {
                 let found = memchr::memmem::find(&text[from..], &pattern);
@@ -68,7 +68,7 @@ pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<S
 }
 
 /// Returns the start offset: positions count from 1, or from the end if negative.
-fn start_offset(from: i64, len: usize) -> usize {
+fn lua_index_to_byte_offset(from: i64, len: usize) -> usize {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from = if from < 0 { from.saturating_add(len) } else { from - 1 };
     usize::try_from(from.clamp(0, len)).unwrap_or(0)
@@ -107,7 +107,7 @@ struct LuaPatternMatcher<'a> {
 }
 
 /// Where a match ends, if there is one.
-type LuaPatternMatchResult = mlua::Result<Option<usize>>;
+type LuaMatchEndOffsetResult = mlua::Result<Option<usize>>;
 
 impl<'a> LuaPatternMatcher<'a> {
     fn new(lua: &'a Lua, running: &'a ScriptRunState, text: &'a [u8], pattern: &'a [u8]) -> Self {
@@ -163,7 +163,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Matches the text from `s` on with the pattern from `p` on.
-    fn try_match(&mut self, s: usize, p: usize) -> LuaPatternMatchResult {
+    fn try_match(&mut self, s: usize, p: usize) -> LuaMatchEndOffsetResult {
         if self.depth == DEPTH_MAX {
             return Err(self.pattern_error("pattern too complex"));
         }
@@ -173,7 +173,7 @@ impl<'a> LuaPatternMatcher<'a> {
         end
     }
 
-    fn match_items(&mut self, mut s: usize, mut p: usize) -> LuaPatternMatchResult {
+    fn match_items(&mut self, mut s: usize, mut p: usize) -> LuaMatchEndOffsetResult {
         loop {
             self.charge_steps(1)?;
             match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
@@ -190,7 +190,7 @@ impl<'a> LuaPatternMatcher<'a> {
                     if self.pattern_byte(p + 2) != b'[' {
                         return Err(self.pattern_error("missing '[' after '%f' in pattern"));
                     }
-                    let end = self.item_end(p + 2)?;
+                    let end = self.end_of_pattern_char_class(p + 2)?;
                     let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
                     let after = self.text.get(s).copied().unwrap_or(0);
                     if self.is_in_set(before, p + 2, end) || !self.is_in_set(after, p + 2, end) {
@@ -203,7 +203,7 @@ impl<'a> LuaPatternMatcher<'a> {
                     (s, p) = (end, p + 2);
                 }
                 _ => {
-                    let end = self.item_end(p)?;
+                    let end = self.end_of_pattern_char_class(p)?;
                     let fits = self.matches_item(s, p, end);
                     match self.pattern_byte(end) {
                         b'?' => {
@@ -224,7 +224,7 @@ impl<'a> LuaPatternMatcher<'a> {
         }
     }
 
-    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> LuaPatternMatchResult {
+    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> LuaMatchEndOffsetResult {
         let mut last = s;
         while self.matches_item(last, p, end) {
             last += 1;
@@ -238,7 +238,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(None)
     }
 
-    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> LuaPatternMatchResult {
+    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> LuaMatchEndOffsetResult {
         loop {
             if let Some(matched) = self.try_match(s, end + 1)? {
                 return Ok(Some(matched));
@@ -250,7 +250,7 @@ impl<'a> LuaPatternMatcher<'a> {
         }
     }
 
-    fn open_capture(&mut self, s: usize, p: usize, end: LuaCaptureEnd) -> LuaPatternMatchResult {
+    fn open_capture(&mut self, s: usize, p: usize, end: LuaCaptureEnd) -> LuaMatchEndOffsetResult {
         if self.captures.len() == CAPTURES_MAX {
             return Err(self.pattern_error("too many captures"));
         }
@@ -262,7 +262,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(matched)
     }
 
-    fn close_capture(&mut self, s: usize, p: usize) -> LuaPatternMatchResult {
+    fn close_capture(&mut self, s: usize, p: usize) -> LuaMatchEndOffsetResult {
         let open = self.captures.iter().rposition(|capture| matches!(capture.end, LuaCaptureEnd::Open));
         let open = open.ok_or_else(|| self.pattern_error("invalid pattern capture"))?;
         self.captures[open].end = LuaCaptureEnd::At(s);
@@ -273,7 +273,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(matched)
     }
 
-    fn match_back_reference(&mut self, s: usize, digit: u8) -> LuaPatternMatchResult {
+    fn match_back_reference(&mut self, s: usize, digit: u8) -> LuaMatchEndOffsetResult {
         let capture = digit.checked_sub(b'1').and_then(|it| self.captures.get(usize::from(it)));
         let (first, end) = match capture.copied() {
             Some(PatternCapture { first, end: LuaCaptureEnd::At(end) }) => (first, end),
@@ -288,7 +288,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Matches from one bracket to the one that closes it.
-    fn match_balanced(&mut self, s: usize, p: usize) -> LuaPatternMatchResult {
+    fn match_balanced(&mut self, s: usize, p: usize) -> LuaMatchEndOffsetResult {
         let (opens, closes) = (self.pattern_byte(p), self.pattern_byte(p + 1));
         if opens == 0 || closes == 0 {
             return Err(self.pattern_error("unbalanced pattern"));
@@ -313,7 +313,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Returns the end of the pattern item that starts at `p`.
-    fn item_end(&self, p: usize) -> mlua::Result<usize> {
+    fn end_of_pattern_char_class(&self, p: usize) -> mlua::Result<usize> {
         match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
             (b'%', 0) => Err(self.pattern_error("malformed pattern (ends with '%')")),
             (b'%', _) => Ok(p + 2),

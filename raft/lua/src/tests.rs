@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
-use steadfast_state::entry::reply::CommandResult;
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, ScriptPublishedMessage, ScriptTimeLimit};
+use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 
 use super::*;
@@ -13,7 +13,7 @@ fn state_with_all_slots() -> ShardStateMachine {
     let all = [0, Slot::COUNT - 1].map(|number| Slot::new(number).expect("it is one"));
     let mut state = ShardStateMachine::default();
     let own = LogCommand::OwnSlots { slots: vec![all[0]..=all[1]], epoch: SlotMapEpoch(1) };
-    state.apply(&CommandBatchLogEntry { stamp: LogTime(1_000), expired_max: 0, eviction: None, commands: vec![own] });
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1_000), expired_max: 0, eviction: None, commands: vec![own] });
     state
 }
 
@@ -22,23 +22,23 @@ fn eval_command(text: &str, args: &[&str]) -> LogCommand {
     let args = [text].into_iter().chain(args.iter().copied());
     let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
     let options = BatchExecutionContext { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, ..Default::default() };
-    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], options))
+    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisOpcodeAndArgs { operation, args }], options))
 }
 
 /// Applies a script as a shard does, on a replica that runs it and one that does not. Both must be the same then.
-fn apply_on_both_replicas(state: &mut ShardStateMachine, command: LogCommand) -> CallReply {
+fn apply_on_both_replicas(state: &mut ShardStateMachine, command: LogCommand) -> RedisReply {
     let entry =
-        CommandBatchLogEntry { stamp: LogTime(2_000), expired_max: 10, eviction: None, commands: vec![command] };
+        TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 10, eviction: None, commands: vec![command] };
     let mut ahead = state.clone();
-    let effects = ahead.run_scripts(entry, &mut run_script);
+    let effects = ahead.expand_scripts_into_writes(entry, &mut run_script);
     let reply = state.apply(&effects.entry).replies.remove(0);
     assert!(ahead == *state, "the script did something else than the log says");
-    let reply = effects.script_replies[0].clone().expect("it was a script").merge_into(&reply);
-    let CommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
-    result.into_outputs().expect("nothing is watched").remove(0)
+    let reply = effects.script_replies[0].clone().expect("it was a script").substitute_result_in(&reply);
+    let LogCommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
+    result.into_call_replies().expect("nothing is watched").remove(0)
 }
 
-fn eval_reply(text: &str) -> CallReply {
+fn eval_reply(text: &str) -> RedisReply {
     apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &["1", "k", "a", "b"]))
 }
 
@@ -46,9 +46,9 @@ fn eval_reply(text: &str) -> CallReply {
 fn assert_eval(text: &str, expected: &str) {
     let without_place = |why: &str| why.split(" script: ").next().unwrap_or_default().to_owned();
     let shown = match eval_reply(text) {
-        CallReply::Bytes(bytes) => bytes.escape_ascii().to_string(),
-        CallReply::Failed(why) => without_place(&why.to_string()),
-        CallReply::Error(why) => without_place(&why),
+        RedisReply::Bytes(bytes) => bytes.escape_ascii().to_string(),
+        RedisReply::Failed(why) => without_place(&why.to_string()),
+        RedisReply::Error(why) => without_place(&why),
         other => format!("{other:?}"),
     };
     assert_eq!(shown, expected, "{text}");
@@ -86,7 +86,7 @@ fn replies_convert_to_lua_values() {
 
 #[test]
 fn script_raised_errors_do_not_count_as_limit_errors() {
-    let is_limit = |text| limit::exceeded(&eval_reply(text)).is_some();
+    let is_limit = |text| limit::as_limit_failure(&eval_reply(text)).is_some();
     assert!(is_limit("redis.pcall('get', '')"));
     assert!(is_limit("return #string.rep('x', 1e9)"));
     assert!(!is_limit("error(redis.error_reply('ERR the key is locked'))"));
@@ -96,7 +96,7 @@ fn script_raised_errors_do_not_count_as_limit_errors() {
 #[test]
 fn lua_errors_name_the_script_and_line() {
     let why = |text| match eval_reply(text) {
-        CallReply::Failed(why) => why.to_string(),
+        RedisReply::Failed(why) => why.to_string(),
         other => panic!("{other:?}"),
     };
     let of = |text: &str, line| format!(" script: {}, on @user_script:{line}.", sha1_hex(text.as_bytes()));
@@ -121,10 +121,10 @@ fn lua_errors_name_the_script_and_line() {
 /// The caller must be able to tell them apart: a raised error has changed nothing.
 #[test]
 fn raised_errors_differ_from_returned_errors() {
-    assert!(matches!(eval_reply("return redis.error_reply('MY a')"), CallReply::Error(_)));
-    assert!(matches!(eval_reply("return redis.pcall('incr', 'k', 'x')"), CallReply::Error(_)));
-    assert!(matches!(eval_reply("redis.call('incr', 'k', 'x')"), CallReply::Failed(_)));
-    assert!(matches!(eval_reply("error(redis.error_reply('MY a'))"), CallReply::Failed(_)));
+    assert!(matches!(eval_reply("return redis.error_reply('MY a')"), RedisReply::Error(_)));
+    assert!(matches!(eval_reply("return redis.pcall('incr', 'k', 'x')"), RedisReply::Error(_)));
+    assert!(matches!(eval_reply("redis.call('incr', 'k', 'x')"), RedisReply::Failed(_)));
+    assert!(matches!(eval_reply("error(redis.error_reply('MY a'))"), RedisReply::Failed(_)));
 }
 
 /// The log has what was found, not what was asked for.
@@ -135,8 +135,8 @@ fn geosearchstore_in_a_script_stores_its_results() {
          return {stored, redis.call('zrange', 'd', 0, -1)}";
     for (radius, stored) in [("200", 2), ("100", 1)] {
         let found = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &["1", "k", radius]));
-        let CallReply::List(parts) = found else { panic!("{found:?}") };
-        assert_eq!(parts[0], CallReply::Integer(stored));
+        let RedisReply::List(parts) = found else { panic!("{found:?}") };
+        assert_eq!(parts[0], RedisReply::Integer(stored));
     }
     assert_eval(
         "return redis.call('geosearchstore', 'd', 'none', 'FROMMEMBER', 'a', 'BYRADIUS', 1, 'km')",
@@ -149,7 +149,7 @@ fn geosearchstore_in_a_script_stores_its_results() {
 fn messages_published_by_a_script_are_returned_with_its_reply() {
     let (channel, payload) = (Bytes::from("c"), Bytes::from("m"));
     let message = ScriptPublishedMessage { is_sharded: false, channel, payload };
-    let publishing = CallReply::WithMessages(Box::new(CallReply::Integer(5)), vec![message]);
+    let publishing = RedisReply::WithMessages(Box::new(RedisReply::Integer(5)), vec![message]);
     assert_eq!(eval_reply("return redis.call('publish', 'c', 'm') + 5"), publishing);
     assert_eval("redis.call('publish', 'c', 'm') error({err = 'MY a'})", "MY a");
 }
@@ -159,7 +159,7 @@ fn scripts_accept_the_maximum_argument_count() {
     let args: Vec<_> = (2..limits::CALL_ARGS_MAX).map(|_| "a").collect();
     let text = "return #KEYS + #ARGV";
     let reply = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &[&["0"], &args[..]].concat()));
-    assert_eq!(reply, CallReply::Integer(args.len() as i64));
+    assert_eq!(reply, RedisReply::Integer(args.len() as i64));
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn script_memory_is_limited() {
         let reply = eval_reply(text);
         // A slow machine times out first.
         let is_expected = |it: &str| it.contains(why) || it.contains("ran for more than");
-        assert!(matches!(&reply, CallReply::Failed(it) if is_expected(&it.to_string())), "{text}: {reply:?}");
+        assert!(matches!(&reply, RedisReply::Failed(it) if is_expected(&it.to_string())), "{text}: {reply:?}");
     };
     let memory = "ERR not enough memory";
     is_refused("return ('x'):rep(2e9)", memory);
@@ -360,7 +360,7 @@ proptest! {
     #[test]
     fn json_and_msgpack_round_trip(value in any_lua_value()) {
         let text = format!("{SAME} local v = {value} return {{same(v, cmsgpack.unpack(cmsgpack.pack(v))), same(v, cjson.decode(cjson.encode(v)))}}");
-        prop_assert_eq!(eval_reply(&text), CallReply::List(vec![CallReply::Integer(1); 2]));
+        prop_assert_eq!(eval_reply(&text), RedisReply::List(vec![RedisReply::Integer(1); 2]));
     }
 
     #[test]
@@ -368,7 +368,7 @@ proptest! {
         let bytes: String = bytes.iter().map(|byte| format!("\\{byte:03}")).collect();
         let json: String = json.bytes().map(|byte| format!("\\{byte:03}")).collect();
         let text = format!("pcall(cmsgpack.unpack, '{bytes}') pcall(cjson.decode, '{json}') pcall(struct.unpack, '{json}', '{bytes}') return 1");
-        prop_assert_eq!(eval_reply(&text), CallReply::Integer(1));
+        prop_assert_eq!(eval_reply(&text), RedisReply::Integer(1));
     }
 
     #[test]
@@ -381,7 +381,7 @@ proptest! {
         let script = format!("return (function(...) {SAME_AS_LUA} end)(ARGV[1], ARGV[2], ARGV[3])");
         let found = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(&script, &["0", &text, &pattern, &by]));
         // Lua detects some pattern errors only when matching reaches them.
-        let CallReply::Bytes(found) = found else { panic!("{found:?}") };
+        let RedisReply::Bytes(found) = found else { panic!("{found:?}") };
         let are_wrong = [expected.as_bytes(), &found].map(|it| it.starts_with(b"error"));
         prop_assert!(are_wrong == [true; 2] || found == expected, "{found:?}, not {expected}");
     }
@@ -408,9 +408,9 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
         LogCommand::Write(batch.with_script_time(script_time))
     };
     let mut state = state_with_all_slots();
-    assert_eq!(apply_on_both_replicas(&mut state, batch(ScriptTimeLimit::Brief)), CallReply::Failed(NEEDS_FULL_RUN));
+    assert_eq!(apply_on_both_replicas(&mut state, batch(ScriptTimeLimit::Brief)), RedisReply::Failed(NEEDS_FULL_RUN));
     assert_eq!(state.key_count(), 0);
     let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error())]);
-    assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), CallReply::Integer(1));
+    assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), RedisReply::Integer(1));
     assert_eq!(state.key_count(), 1);
 }

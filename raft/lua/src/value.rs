@@ -4,24 +4,24 @@ use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::limits;
 use steadfast_state::commands::number::format_float;
-use steadfast_state::entry::call::{CallReply, DEPTH_MAX};
+use steadfast_state::entry::call::{DEPTH_MAX, RedisReply};
 use steadfast_state::failure::Failure;
 
 use super::ScriptRunState;
 
 /// Converts a reply to a Lua value, with RESP2 or RESP3 types.
-pub(super) fn reply_to_lua(lua: &Lua, output: &CallReply, is_resp3: bool) -> mlua::Result<Value> {
+pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> mlua::Result<Value> {
     let field = |name: &str, value: Value| Ok(Value::Table(lua.create_table_from([(name, value)])?));
     let text = |text: &str| Ok(Value::String(lua.create_string(text)?));
-    let of = |output: &CallReply| reply_to_lua(lua, output, is_resp3);
-    let list = |items: &mut dyn Iterator<Item = &CallReply>| {
+    let of = |output: &RedisReply| reply_to_lua(lua, output, is_resp3);
+    let list = |items: &mut dyn Iterator<Item = &RedisReply>| {
         let table = lua.create_table()?;
         for (place, item) in items.enumerate() {
             table.raw_seti(place + 1, of(item)?)?;
         }
         Ok(Value::Table(table))
     };
-    let apart = |pairs: &[(CallReply, CallReply)]| {
+    let apart = |pairs: &[(RedisReply, RedisReply)]| {
         let table = lua.create_table()?;
         for (place, (name, item)) in pairs.iter().enumerate() {
             table.raw_seti(place + 1, list(&mut [name, item].into_iter())?)?;
@@ -29,61 +29,61 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &CallReply, is_resp3: bool) -> mlu
         Ok(Value::Table(table))
     };
     match output {
-        CallReply::WithMessages(reply, _) => of(reply),
-        CallReply::Nil if is_resp3 => Ok(Value::Nil),
-        CallReply::Nil => Ok(Value::Boolean(false)),
-        CallReply::Done => field("ok", text("OK")?),
-        CallReply::Status(status) => field("ok", text(status)?),
-        CallReply::Failed(why) => field("err", text(&why.to_string())?),
-        CallReply::Error(why) => field("err", text(why)?),
+        RedisReply::WithMessages(reply, _) => of(reply),
+        RedisReply::Nil if is_resp3 => Ok(Value::Nil),
+        RedisReply::Nil => Ok(Value::Boolean(false)),
+        RedisReply::Done => field("ok", text("OK")?),
+        RedisReply::Status(status) => field("ok", text(status)?),
+        RedisReply::Failed(why) => field("err", text(&why.to_string())?),
+        RedisReply::Error(why) => field("err", text(why)?),
         // As in Redis, a number of Lua: above 2^53 it is not exact.
-        CallReply::Integer(number) => Ok(Value::Number(*number as f64)),
-        CallReply::Bytes(bytes) => Ok(Value::String(lua.create_string(bytes)?)),
-        CallReply::Number(number) if is_resp3 => {
+        RedisReply::Integer(number) => Ok(Value::Number(*number as f64)),
+        RedisReply::Bytes(bytes) => Ok(Value::String(lua.create_string(bytes)?)),
+        RedisReply::Number(number) if is_resp3 => {
             field("double", Value::Number(number.parse().map_err(mlua::Error::external)?))
         }
-        CallReply::Number(number) => text(number),
-        CallReply::Set(items) if is_resp3 => {
+        RedisReply::Number(number) => text(number),
+        RedisReply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             items.iter().try_for_each(|item| set.raw_set(of(item)?, true))?;
             field("set", Value::Table(set))
         }
-        CallReply::List(items) | CallReply::Set(items) => list(&mut items.iter()),
-        CallReply::Map(pairs) | CallReply::Named(pairs) if is_resp3 => {
+        RedisReply::List(items) | RedisReply::Set(items) => list(&mut items.iter()),
+        RedisReply::Map(pairs) | RedisReply::Named(pairs) if is_resp3 => {
             let map = lua.create_table()?;
             pairs.iter().try_for_each(|(name, item)| map.raw_set(of(name)?, of(item)?))?;
             field("map", Value::Table(map))
         }
-        CallReply::Named(pairs) => apart(pairs),
-        CallReply::Pairs(pairs) if is_resp3 => apart(pairs),
-        CallReply::Map(pairs) | CallReply::Pairs(pairs) => {
+        RedisReply::Named(pairs) => apart(pairs),
+        RedisReply::Pairs(pairs) if is_resp3 => apart(pairs),
+        RedisReply::Map(pairs) | RedisReply::Pairs(pairs) => {
             list(&mut pairs.iter().flat_map(|(name, item)| [name, item]))
         }
     }
 }
 
-pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<CallReply, Failure> {
-    LuaReplyBuilder { running, bytes_left: limits::REPLY_BYTES_MAX }.convert(value, DEPTH_MAX)
+pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<RedisReply, Failure> {
+    LuaToRedisReplyConverter { running, bytes_left: limits::REPLY_BYTES_MAX }.convert(value, DEPTH_MAX)
 }
 
 /// A reply being built. A shared table is counted once per reference.
-struct LuaReplyBuilder<'a> {
+struct LuaToRedisReplyConverter<'a> {
     running: &'a ScriptRunState,
     bytes_left: usize,
 }
 
-impl LuaReplyBuilder<'_> {
-    fn convert(&mut self, value: &Value, depth: u8) -> Result<CallReply, Failure> {
+impl LuaToRedisReplyConverter<'_> {
+    fn convert(&mut self, value: &Value, depth: u8) -> Result<RedisReply, Failure> {
         if let Value::Table(table) = value {
             return self.convert_table(table, depth);
         }
         let output = match value {
-            Value::String(text) => CallReply::Bytes(Bytes::copy_from_slice(&text.as_bytes())),
-            Value::Integer(number) => CallReply::Integer(*number),
+            Value::String(text) => RedisReply::Bytes(Bytes::copy_from_slice(&text.as_bytes())),
+            Value::Integer(number) => RedisReply::Integer(*number),
             #[expect(clippy::cast_possible_truncation, reason = "as in Redis, a fraction is cut off")]
-            Value::Number(number) => CallReply::Integer(*number as i64),
-            Value::Boolean(true) => CallReply::Integer(1),
-            _ => CallReply::Nil,
+            Value::Number(number) => RedisReply::Integer(*number as i64),
+            Value::Boolean(true) => RedisReply::Integer(1),
+            _ => RedisReply::Nil,
         };
         self.charge_bytes(output.approx_bytes())?;
         Ok(output)
@@ -95,22 +95,22 @@ impl LuaReplyBuilder<'_> {
         Ok(())
     }
 
-    fn convert_table(&mut self, table: &Table, depth: u8) -> Result<CallReply, Failure> {
+    fn convert_table(&mut self, table: &Table, depth: u8) -> Result<RedisReply, Failure> {
         let failed = |error: mlua::Error| Failure::from(error.to_string());
         let too_deep = || Failure::limit_exceeded("the answer of the script has too many tables in tables");
         let depth = depth.checked_sub(1).ok_or_else(too_deep)?;
         self.running.check_limits(0).map_err(failed)?;
-        self.charge_bytes(CallReply::List(Vec::new()).approx_bytes())?;
+        self.charge_bytes(RedisReply::List(Vec::new()).approx_bytes())?;
         let field = |name: &str| table.raw_get::<Value>(name).map_err(failed);
         let text = |text: &LuaString| text.to_string_lossy();
         if let Value::String(why) = field("err")? {
-            return Ok(CallReply::Error(text(&why)));
+            return Ok(RedisReply::Error(text(&why)));
         }
         if let Value::String(status) = field("ok")? {
-            return Ok(CallReply::Status(text(&status).into()));
+            return Ok(RedisReply::Status(text(&status).into()));
         }
         if let Some(number) = as_number(&field("double")?) {
-            return Ok(CallReply::Number(format_float(number)));
+            return Ok(RedisReply::Number(format_float(number)));
         }
         if let Value::Table(map) = field("map")? {
             let mut pairs = Vec::new();
@@ -118,17 +118,17 @@ impl LuaReplyBuilder<'_> {
                 let (name, item) = pair.map_err(failed)?;
                 pairs.push((self.convert(&name, depth)?, self.convert(&item, depth)?));
             }
-            return Ok(CallReply::Map(pairs));
+            return Ok(RedisReply::Map(pairs));
         }
         if let Value::Table(set) = field("set")? {
             let names = set.pairs::<Value, Value>();
             let names = names.map(|pair| self.convert(&pair.map_err(failed)?.0, depth));
-            return Ok(CallReply::Set(names.collect::<Result<_, _>>()?));
+            return Ok(RedisReply::Set(names.collect::<Result<_, _>>()?));
         }
         let mut items = Vec::new();
         loop {
             match table.raw_get::<Value>(items.len() + 1).map_err(failed)? {
-                Value::Nil => return Ok(CallReply::List(items)),
+                Value::Nil => return Ok(RedisReply::List(items)),
                 item => items.push(self.convert(&item, depth)?),
             }
         }

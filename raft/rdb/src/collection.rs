@@ -59,20 +59,24 @@ impl RdbCollectionEncoding {
     ) -> io::Result<()> {
         let mut reader = RdbItemReader { decoder, emit: &mut emit };
         match self.rdb_type {
-            RDB_TYPE_LIST | RDB_TYPE_SET => reader.read_counted(RdbItemReader::read_element),
+            RDB_TYPE_LIST | RDB_TYPE_SET => reader.read_count_then_each_item(RdbItemReader::read_element),
             RDB_TYPE_LIST_ZIPLIST => reader.read_compact_items(parse_ziplist, to_element_item),
-            RDB_TYPE_LIST_QUICKLIST => reader.read_counted(|it| it.read_compact_items(parse_ziplist, to_element_item)),
-            RDB_TYPE_LIST_QUICKLIST_2 => reader.read_counted(RdbItemReader::read_quicklist_node),
+            RDB_TYPE_LIST_QUICKLIST => {
+                reader.read_count_then_each_item(|it| it.read_compact_items(parse_ziplist, to_element_item))
+            }
+            RDB_TYPE_LIST_QUICKLIST_2 => reader.read_count_then_each_item(RdbItemReader::read_quicklist_node),
             RDB_TYPE_SET_INTSET => reader.read_compact_items(parse_intset, to_element_item),
             RDB_TYPE_SET_LISTPACK => reader.read_compact_items(parse_listpack, to_element_item),
-            RDB_TYPE_ZSET => reader.read_counted(RdbItemReader::read_text_scored_member),
-            RDB_TYPE_ZSET_2 => reader.read_counted(RdbItemReader::read_binary_scored_member),
+            RDB_TYPE_ZSET => reader.read_count_then_each_item(RdbItemReader::read_text_scored_member),
+            RDB_TYPE_ZSET_2 => reader.read_count_then_each_item(RdbItemReader::read_binary_scored_member),
             RDB_TYPE_ZSET_ZIPLIST => reader.read_compact_items(parse_ziplist, parse_zset_member),
             RDB_TYPE_ZSET_LISTPACK => reader.read_compact_items(parse_listpack, parse_zset_member),
-            RDB_TYPE_HASH => reader.read_counted(|it| it.read_hash_field(0)),
+            RDB_TYPE_HASH => reader.read_count_then_each_item(|it| it.read_hash_field(0)),
             RDB_TYPE_HASH_ZIPLIST => reader.read_compact_items(parse_ziplist, to_hash_field_item),
             RDB_TYPE_HASH_LISTPACK => reader.read_compact_items(parse_listpack, to_hash_field_item),
-            RDB_TYPE_HASH_2 if self.is_valkey => reader.read_counted(RdbItemReader::read_valkey_hash_field),
+            RDB_TYPE_HASH_2 if self.is_valkey => {
+                reader.read_count_then_each_item(RdbItemReader::read_valkey_hash_field)
+            }
             RDB_TYPE_HASH_METADATA_PRE_GA => reader.read_expiring_fields(1),
             RDB_TYPE_HASH_LISTPACK_EX_PRE_GA => reader.read_compact_items(parse_listpack, parse_expiring_field),
             RDB_TYPE_HASH_METADATA => {
@@ -113,13 +117,13 @@ impl<R: Read> RdbItemReader<'_, R> {
     }
 
     fn read_binary_scored_member(&mut self) -> io::Result<()> {
-        let (name, score) = (self.read_string()?, f64::from_le_bytes(self.decoder.read_array()?));
+        let (name, score) = (self.read_string()?, f64::from_le_bytes(self.decoder.read_fixed_bytes()?));
         (self.emit)(RdbCollectionItem::Member { name, score: RdbScore::Binary(score) })
     }
 
     fn read_text_scored_member(&mut self) -> io::Result<()> {
         let name = self.read_string()?;
-        let score = match self.decoder.read_array()? {
+        let score = match self.decoder.read_fixed_bytes()? {
             [253] => b"nan".to_vec(),
             [254] => b"inf".to_vec(),
             [255] => b"-inf".to_vec(),
@@ -135,7 +139,7 @@ impl<R: Read> RdbItemReader<'_, R> {
 
     /// Each field follows its expiry: 0 for never, 1 for `earliest_ms`, 2 for a millisecond later.
     fn read_expiring_fields(&mut self, earliest_ms: u64) -> io::Result<()> {
-        self.read_counted(|reader| {
+        self.read_count_then_each_item(|reader| {
             let offset_ms = reader.decoder.read_length()?.checked_sub(1);
             reader.read_hash_field(offset_ms.map_or(0, |offset_ms| earliest_ms.saturating_add(offset_ms)))
         })

@@ -25,20 +25,20 @@ pub struct RdbStringLimits {
 
 /// A string that was read up to a limit.
 #[derive(Debug, PartialEq, Eq)]
-pub struct LengthLimitedString {
+pub struct TruncatedBytesWithFullLength {
     /// All of it, or at most the beginning of one that exceeds the limit.
     pub head: Vec<u8>,
     pub len: u64,
 }
 
-impl LengthLimitedString {
+impl TruncatedBytesWithFullLength {
     /// Whether it is within the limit.
     pub fn is_whole(&self) -> bool {
         self.head.len() as u64 == self.len
     }
 }
 
-impl From<Vec<u8>> for LengthLimitedString {
+impl From<Vec<u8>> for TruncatedBytesWithFullLength {
     fn from(bytes: Vec<u8>) -> Self {
         Self { len: bytes.len() as u64, head: bytes }
     }
@@ -64,37 +64,37 @@ impl RdbDecoder<&[u8]> {
 
 impl<R: Read> RdbDecoder<R> {
     /// Reads a key, a value or an item.
-    pub fn read_string(&mut self) -> io::Result<LengthLimitedString> {
+    pub fn read_string(&mut self) -> io::Result<TruncatedBytesWithFullLength> {
         self.read_string_up_to(self.limits.string_bytes_max)
     }
 
-    pub(crate) fn read_string_up_to(&mut self, bytes_max: usize) -> io::Result<LengthLimitedString> {
+    pub(crate) fn read_string_up_to(&mut self, bytes_max: usize) -> io::Result<TruncatedBytesWithFullLength> {
         let integer = match self.read_string_header()? {
             RdbStringHeader::Length(len) => {
                 let head = self.read_bytes(usize::try_from(len).unwrap_or(usize::MAX).min(bytes_max))?;
                 self.skip(len - head.len() as u64)?;
-                return Ok(LengthLimitedString { head, len });
+                return Ok(TruncatedBytesWithFullLength { head, len });
             }
             RdbStringHeader::Encoding(RDB_ENC_LZF) => return self.read_compressed_string(bytes_max),
-            RdbStringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.read_array()?).into(),
-            RdbStringHeader::Encoding(RDB_ENC_INT16) => i16::from_le_bytes(self.read_array()?).into(),
-            RdbStringHeader::Encoding(RDB_ENC_INT32) => i32::from_le_bytes(self.read_array()?),
+            RdbStringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.read_fixed_bytes()?).into(),
+            RdbStringHeader::Encoding(RDB_ENC_INT16) => i16::from_le_bytes(self.read_fixed_bytes()?).into(),
+            RdbStringHeader::Encoding(RDB_ENC_INT32) => i32::from_le_bytes(self.read_fixed_bytes()?),
             RdbStringHeader::Encoding(_) => return Err(corrupt_data_error("unknown string encoding")),
         };
         Ok(integer.to_string().into_bytes().into())
     }
 
-    fn read_compressed_string(&mut self, bytes_max: usize) -> io::Result<LengthLimitedString> {
+    fn read_compressed_string(&mut self, bytes_max: usize) -> io::Result<TruncatedBytesWithFullLength> {
         let [compressed_len, len] = self.read_lengths()?;
         let Some(len) = usize::try_from(len).ok().filter(|len| *len <= bytes_max) else {
             self.skip(compressed_len)?;
-            return Ok(LengthLimitedString { head: Vec::new(), len });
+            return Ok(TruncatedBytesWithFullLength { head: Vec::new(), len });
         };
         let invalid = || corrupt_data_error("a compressed string is corrupt");
         // At worst, each byte is a literal run of its own.
         let compressed_len = usize::try_from(compressed_len).ok().filter(|it| *it <= 2 * len);
         let compressed = self.read_bytes(compressed_len.ok_or_else(invalid)?)?;
-        decompress_lzf(&compressed, len).map(LengthLimitedString::from).ok_or_else(invalid)
+        decompress_lzf(&compressed, len).map(TruncatedBytesWithFullLength::from).ok_or_else(invalid)
     }
 
     pub(crate) fn skip_string(&mut self) -> io::Result<()> {
@@ -102,13 +102,13 @@ impl<R: Read> RdbDecoder<R> {
     }
 
     fn read_string_header(&mut self) -> io::Result<RdbStringHeader> {
-        let [first] = self.read_array()?;
+        let [first] = self.read_fixed_bytes()?;
         let low_bits = first & 0x3f;
         Ok(RdbStringHeader::Length(match first {
             0..=0x3f => low_bits.into(),
-            0x40..=0x7f => u16::from_be_bytes([low_bits, self.read_array::<1>()?[0]]).into(),
-            0x80 => u32::from_be_bytes(self.read_array()?).into(),
-            0x81 => u64::from_be_bytes(self.read_array()?),
+            0x40..=0x7f => u16::from_be_bytes([low_bits, self.read_fixed_bytes::<1>()?[0]]).into(),
+            0x80 => u32::from_be_bytes(self.read_fixed_bytes()?).into(),
+            0x81 => u64::from_be_bytes(self.read_fixed_bytes()?),
             0x82..=0xbf => return Err(corrupt_data_error("invalid number encoding")),
             0xc0..=0xff => return Ok(RdbStringHeader::Encoding(low_bits)),
         }))
@@ -131,10 +131,10 @@ impl<R: Read> RdbDecoder<R> {
     }
 
     pub(crate) fn read_unix_ms(&mut self) -> io::Result<u64> {
-        self.read_array().map(u64::from_le_bytes)
+        self.read_fixed_bytes().map(u64::from_le_bytes)
     }
 
-    pub(crate) fn read_array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+    pub(crate) fn read_fixed_bytes<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.input.read_exact(&mut bytes).map(|()| bytes)
     }

@@ -34,21 +34,21 @@ impl ListpackBuilder {
     /// Appends an integer, which readers take as signed.
     pub fn push_integer(&mut self, integer: u64) {
         match u8::try_from(integer) {
-            Ok(small @ ..0x80) => self.push(&[small], &[]),
-            _ => self.push(&[0xf4], &integer.to_le_bytes()),
+            Ok(small @ ..0x80) => self.push_entry_with_backlen(&[small], &[]),
+            _ => self.push_entry_with_backlen(&[0xf4], &integer.to_le_bytes()),
         }
     }
 
     /// Appends a string, also if it spells an integer.
     pub fn push_string(&mut self, string: &[u8]) {
         match u32::try_from(string.len()).expect("a listpack is bounded").to_le_bytes() {
-            [short @ ..0x40, 0, 0, 0] => self.push(&[0x80 | short], string),
-            [a, b, c, d] => self.push(&[0xf0, a, b, c, d], string),
+            [short @ ..0x40, 0, 0, 0] => self.push_entry_with_backlen(&[0x80 | short], string),
+            [a, b, c, d] => self.push_entry_with_backlen(&[0xf0, a, b, c, d], string),
         }
     }
 
     /// The length after an entry has seven bits in a byte, of which all but the first are marked.
-    fn push(&mut self, header: &[u8], content: &[u8]) {
+    fn push_entry_with_backlen(&mut self, header: &[u8], content: &[u8]) {
         self.entries.put_slice(header);
         self.entries.put_slice(content);
         let len = header.len() + content.len();

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use crc::{Digest, Table};
 
 use crate::collection::RdbCollectionEncoding;
-use crate::decoder::{LengthLimitedString, RdbDecoder, RdbStringLimits, corrupt_data_error};
+use crate::decoder::{RdbDecoder, RdbStringLimits, TruncatedBytesWithFullLength, corrupt_data_error};
 use crate::item::RdbCollectionItem;
 use crate::payload::CRC64;
 use crate::types::{RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
@@ -45,17 +45,17 @@ pub fn is_rdb(head: &[u8]) -> bool {
 }
 
 #[derive(Debug)]
-pub struct RdbKey {
+pub struct RdbKeyValueEntry {
     pub database: u64,
-    pub name: LengthLimitedString,
+    pub name: TruncatedBytesWithFullLength,
     pub expires_at_ms: Option<u64>,
-    pub value: RdbValue,
+    pub value: RdbStringOrValueEncoding,
 }
 
 #[derive(Debug)]
-pub enum RdbValue {
+pub enum RdbStringOrValueEncoding {
     /// Integers are in decimal.
-    String(LengthLimitedString),
+    String(TruncatedBytesWithFullLength),
     /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another key.
     Collection(RdbCollectionEncoding),
     /// It was skipped. This is the name of its type.
@@ -94,7 +94,7 @@ impl<R: Read> RdbFileReader<R> {
     pub fn open(input: R, limits: RdbStringLimits) -> io::Result<Self> {
         let input = ChecksumReader { input, digest: CRC64.digest(), offset: 0 };
         let mut decoder = RdbDecoder { input, limits };
-        let header: [u8; 9] = decoder.read_array()?;
+        let header: [u8; 9] = decoder.read_fixed_bytes()?;
         let is_valkey = header.starts_with(b"VALKEY");
         let digits = str::from_utf8(&header[if is_valkey { 6 } else { 5 }..]).ok();
         let version = digits.and_then(|digits| digits.parse().ok());
@@ -107,18 +107,18 @@ impl<R: Read> RdbFileReader<R> {
     }
 
     /// Returns the next key, or `None` at the end of a complete and intact file.
-    pub fn next_key(&mut self) -> io::Result<Option<RdbKey>> {
+    pub fn next_key(&mut self) -> io::Result<Option<RdbKeyValueEntry>> {
         let mut expires_at_ms = None;
         loop {
-            match self.decoder.read_array::<1>()?[0] {
+            match self.decoder.read_fixed_bytes::<1>()?[0] {
                 RDB_OPCODE_EOF => return self.verify_trailer().map(|()| None),
                 RDB_OPCODE_SELECTDB => self.database = self.decoder.read_length()?,
                 RDB_OPCODE_EXPIRETIME => {
-                    let seconds = i32::from_le_bytes(self.decoder.read_array()?);
+                    let seconds = i32::from_le_bytes(self.decoder.read_fixed_bytes()?);
                     expires_at_ms = Some(i64::from(seconds) * 1_000);
                 }
                 RDB_OPCODE_EXPIRETIME_MS => {
-                    expires_at_ms = Some(i64::from_le_bytes(self.decoder.read_array()?));
+                    expires_at_ms = Some(i64::from_le_bytes(self.decoder.read_fixed_bytes()?));
                 }
                 RDB_OPCODE_AUX => {
                     let (name, value) = (self.decoder.read_string()?, self.decoder.read_string()?);
@@ -127,10 +127,10 @@ impl<R: Read> RdbFileReader<R> {
                 }
                 opcode @ RDB_OPCODE_MIN.. => self.skip_operands(opcode)?,
                 rdb_type => {
-                    let (name, value) = (self.decoder.read_string()?, self.read_value(rdb_type)?);
+                    let (name, value) = (self.decoder.read_string()?, self.read_or_begin_value(rdb_type)?);
                     // A negative time has expired too.
                     let expires_at_ms = expires_at_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
-                    return Ok(Some(RdbKey { database: self.database, name, expires_at_ms, value }));
+                    return Ok(Some(RdbKeyValueEntry { database: self.database, name, expires_at_ms, value }));
                 }
             }
         }
@@ -145,16 +145,16 @@ impl<R: Read> RdbFileReader<R> {
         encoding.read(&mut self.decoder, emit)
     }
 
-    fn read_value(&mut self, rdb_type: u8) -> io::Result<RdbValue> {
+    fn read_or_begin_value(&mut self, rdb_type: u8) -> io::Result<RdbStringOrValueEncoding> {
         match rdb_type {
-            RDB_TYPE_STRING => self.decoder.read_string().map(RdbValue::String),
+            RDB_TYPE_STRING => self.decoder.read_string().map(RdbStringOrValueEncoding::String),
             RDB_TYPE_MODULE_2 => {
                 let name = module_type_name(self.decoder.read_length()?);
-                self.skip_module_data().map(|()| RdbValue::Module(name))
+                self.skip_module_data().map(|()| RdbStringOrValueEncoding::Module(name))
             }
-            RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbValue::Zipmap),
+            RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbStringOrValueEncoding::Zipmap),
             _ => RdbCollectionEncoding::new(rdb_type, self.is_valkey)
-                .map(RdbValue::Collection)
+                .map(RdbStringOrValueEncoding::Collection)
                 .ok_or_else(|| corrupt_data_error(&format!("it has a value of the unknown type {rdb_type}"))),
         }
     }
@@ -190,7 +190,7 @@ impl<R: Read> RdbFileReader<R> {
     fn verify_trailer(&mut self) -> io::Result<()> {
         let checksum = self.decoder.input.digest.clone().finalize();
         if CHECKSUM_VERSION_MIN <= self.version
-            && ![0, checksum].contains(&u64::from_le_bytes(self.decoder.read_array()?))
+            && ![0, checksum].contains(&u64::from_le_bytes(self.decoder.read_fixed_bytes()?))
         {
             return Err(corrupt_data_error("its checksum does not match: it is damaged"));
         }

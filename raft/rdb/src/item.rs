@@ -82,7 +82,10 @@ pub(crate) struct RdbItemReader<'a, R> {
 
 impl<R: Read> RdbItemReader<'_, R> {
     /// Reads a count, and that many parts.
-    pub(crate) fn read_counted(&mut self, mut part: impl FnMut(&mut Self) -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn read_count_then_each_item(
+        &mut self,
+        mut part: impl FnMut(&mut Self) -> io::Result<()>,
+    ) -> io::Result<()> {
         (0..self.decoder.read_length()?).try_for_each(|_| part(self))
     }
 

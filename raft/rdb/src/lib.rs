@@ -24,7 +24,7 @@ mod stream;
 pub mod types;
 
 pub use collection::{CollectionKind, RdbCollectionEncoding};
-pub use decoder::{LengthLimitedString, RdbDecoder, RdbStringLimits, malformed_collection_error};
-pub use file::{RdbFileReader, RdbKey, RdbValue, SIGNATURE_BYTES, is_rdb};
+pub use decoder::{RdbDecoder, RdbStringLimits, TruncatedBytesWithFullLength, malformed_collection_error};
+pub use file::{RdbFileReader, RdbKeyValueEntry, RdbStringOrValueEncoding, SIGNATURE_BYTES, is_rdb};
 pub use item::{RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata};
 pub use payload::DumpPayload;

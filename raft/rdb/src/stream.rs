@@ -21,7 +21,7 @@ const STREAM_ITEM_FLAG_DELETED: u64 = 1;
 const STREAM_ITEM_FLAG_SAMEFIELDS: u64 = 2;
 
 pub(crate) fn read_stream(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) -> io::Result<()> {
-    reader.read_counted(read_stream_node)?;
+    reader.read_count_then_each_item(read_stream_node)?;
     let (length, last_generated_id) = (reader.decoder.read_length()?, reader.decoder.read_lengths()?);
     let (mut max_deleted_id, mut entries_added) = ([0, 0], length);
     if RDB_TYPE_STREAM_LISTPACKS_2 <= rdb_type {
@@ -30,7 +30,7 @@ pub(crate) fn read_stream(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u
     }
     let counters = RdbStreamMetadata { length, last_generated_id, max_deleted_id, entries_added };
     (reader.emit)(RdbCollectionItem::Counters(counters))?;
-    reader.read_counted(|reader| read_consumer_group(reader, rdb_type))?;
+    reader.read_count_then_each_item(|reader| read_consumer_group(reader, rdb_type))?;
     if RDB_TYPE_STREAM_LISTPACKS_4 <= rdb_type {
         skip_producer_ids(reader)?;
     }
@@ -77,20 +77,20 @@ fn read_consumer_group(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) 
     let has_entries_read = RDB_TYPE_STREAM_LISTPACKS_2 <= rdb_type;
     let entries_read = has_entries_read.then(|| reader.decoder.read_length()).transpose()?;
     let mut pending = Vec::new();
-    reader.read_counted(|RdbItemReader { decoder, .. }| {
-        let id = decode_stream_id(&decoder.read_array::<16>()?)?;
+    reader.read_count_then_each_item(|RdbItemReader { decoder, .. }| {
+        let id = decode_stream_id(&decoder.read_fixed_bytes::<16>()?)?;
         pending.push(RdbPendingEntry { id, delivered_at_ms: decoder.read_unix_ms()?, count: decoder.read_length()? });
         Ok(())
     })?;
     (reader.emit)(RdbCollectionItem::Group { name, last_id, entries_read, pending })?;
-    reader.read_counted(|reader| {
+    reader.read_count_then_each_item(|reader| {
         let (name, seen_at_ms) = (reader.read_string()?, reader.decoder.read_unix_ms()?);
         if RDB_TYPE_STREAM_LISTPACKS_3 <= rdb_type {
             let _active_at_ms = reader.decoder.read_unix_ms()?;
         }
         (reader.emit)(RdbCollectionItem::Consumer { name, seen_at_ms })?;
-        reader.read_counted(|reader| {
-            let id = decode_stream_id(&reader.decoder.read_array::<16>()?)?;
+        reader.read_count_then_each_item(|reader| {
+            let id = decode_stream_id(&reader.decoder.read_fixed_bytes::<16>()?)?;
             (reader.emit)(RdbCollectionItem::ConsumerPending(id))
         })
     })
@@ -99,9 +99,9 @@ fn read_consumer_group(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) 
 /// Skips what Redis remembers to detect repeated entries: `XADD` has no such option here.
 fn skip_producer_ids(reader: &mut RdbItemReader<'_, impl Read>) -> io::Result<()> {
     reader.decoder.read_lengths::<2>()?;
-    reader.read_counted(|reader| {
+    reader.read_count_then_each_item(|reader| {
         reader.decoder.skip_string()?;
-        reader.read_counted(|reader| {
+        reader.read_count_then_each_item(|reader| {
             reader.decoder.skip_string()?;
             reader.decoder.read_lengths::<2>().map(drop)
         })

@@ -12,7 +12,7 @@ use steadfast_state::entry::namespace::NamespaceViolation;
 use steadfast_state::machine::meta::NodePhase;
 pub use steadfast_state::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
 
-pub use crate::replica::read::scan::{CollectionItemPage, KeyScanRequest, ListedKey, ShardScanPage};
+pub use crate::replica::read::scan::{CollectionItemPage, KeyScanRangeAndLimits, ListedKey, ShardScanPage};
 pub use crate::replica::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse, WriteTimings};
 use crate::sys::net::PeerAddress;
 use crate::transport::exchange::ReplicaReport;
@@ -166,13 +166,13 @@ pub struct LocalClusterStatus {
     /// Whether replica moves are paused in that map.
     pub paused: bool,
     /// The nodes of the cluster, by id.
-    pub nodes: Vec<NodeStatus>,
+    pub nodes: Vec<NodeReachability>,
     /// The shards that this node keeps a replica of, by id.
     pub shards: Vec<LocalShardStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeStatus {
+pub struct NodeReachability {
     pub node: NodeId,
     /// Its phase in the local map.
     pub phase: NodePhase,
@@ -208,7 +208,7 @@ pub struct NodeReport {
 
 impl NodeReport {
     /// Whether the report is recent. A shard that it led before may have another leader by now.
-    pub fn is_fresh(&self) -> bool {
+    pub fn is_recently_received(&self) -> bool {
         self.report_age_ms.is_some_and(|ms| u128::from(ms) < limits::PEER_SILENCE_MAX.as_millis())
     }
 }
@@ -325,7 +325,7 @@ pub enum BootstrapError {
 
 /// Where keys are, for clients that route themselves. It may be stale: shards refuse foreign keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RoutingInfo {
+pub struct ClientRoutingTable {
     /// The cluster. `None`: the node belongs to none yet.
     pub cluster: Option<ClusterId>,
     /// The slot map's version: the highest that a response under it carries.

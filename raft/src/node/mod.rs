@@ -20,7 +20,7 @@ use crate::snapshot::SnapshotStore;
 use crate::sys::clock::Clock;
 use crate::sys::disk::Disk;
 use crate::sys::net::{PeerAddress, PeerNetwork};
-use crate::sys::runtime::RuntimeThreads;
+use crate::sys::runtime::RuntimeHandlePool;
 use crate::transport::token::ClusterToken;
 
 pub mod api;
@@ -84,7 +84,7 @@ pub struct NodeIo {
     pub net: Arc<dyn PeerNetwork>,
     pub snapshots: Arc<dyn SnapshotStore>,
     /// Where shards and connections of clients run.
-    pub threads: RuntimeThreads,
+    pub threads: RuntimeHandlePool,
 }
 
 /// Why a node did not start. Nothing was changed on disk unless the text says so.

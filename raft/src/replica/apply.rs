@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder};
 use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
-use steadfast_state::entry::reply::CommandReply;
+use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::machine::ApplyOutcome;
 use tokio::time::Instant;
 
@@ -66,20 +66,20 @@ impl StateMachineAdapter {
             if Mutant::SnapshotMissesLast.is_enabled() {
                 self.snapshots.mutant_save_previous_state(content.state.clone());
             }
-            let entry_steps = committed.state_entry().map_or(1, |entry| content.state.estimate_steps(entry));
+            let entry_steps = committed.command_batch().map_or(1, |entry| content.state.estimate_steps(entry));
             if limits::QUICK_STEPS_MAX < entry_steps {
                 slow = Some((committed, responder));
                 break;
             }
             *steps += entry_steps;
-            let ApplyOutcome { replies, changes } = content.decode_and_apply(&committed);
-            self.replica.notify_changes(&committed, &content, changes);
+            let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
+            self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
             responses.extend(responder.map(|responder| (responder, replies)));
         }
         let progress = ApplyProgress::from_content(&content);
         // Unlock first: waiters lock the content while they hold the progress value.
         drop(content);
-        self.publish_and_respond(progress, began, responses);
+        self.publish_progress_and_reply(progress, began, responses);
         Ok(slow)
     }
 
@@ -88,14 +88,14 @@ impl StateMachineAdapter {
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();
         let apply = move || {
-            let ApplyOutcome { replies, changes } = content.decode_and_apply(&committed);
+            let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
-            replica.notify_changes(&committed, &content, changes);
+            replica.wake_watchers_and_update_usage(&committed, &content, changes);
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))
         };
         let (progress, replies, before) = self.replica.blocking_thread().run(apply).await?;
         self.replica.blocking_thread().drop_in_background(before);
-        self.publish_and_respond(progress, began, responder.map(|responder| (responder, replies)));
+        self.publish_progress_and_reply(progress, began, responder.map(|responder| (responder, replies)));
         Ok(())
     }
 
@@ -106,11 +106,11 @@ impl StateMachineAdapter {
         Ok((committed.map_err(|error| self.replica.halt(error.to_string()))?, responder))
     }
 
-    fn publish_and_respond(
+    fn publish_progress_and_reply(
         &self,
         progress: ApplyProgress,
         began: Instant,
-        responses: impl IntoIterator<Item = (ApplyResponder<OpenraftTypeConfig>, Vec<CommandReply>)>,
+        responses: impl IntoIterator<Item = (ApplyResponder<OpenraftTypeConfig>, Vec<LogCommandReply>)>,
     ) {
         self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
         self.time.observe_applied(progress.now);

@@ -6,8 +6,8 @@ use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 use steadfast_codec::DecodeError;
 use steadfast_codec::types::{LogPosition, LogTime};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
-use steadfast_state::machine::release::UnsupportedCommand;
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
+use steadfast_state::machine::release::CommandTooNewError;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
 use super::types::{EncodedEntry, OpenraftTypeConfig, RaftLogId, to_log_position};
@@ -33,7 +33,7 @@ pub(super) struct CommittedEntry {
 enum CommittedPayload {
     Blank,
     Membership(AppliedMembership),
-    State(CommandBatchLogEntry),
+    State(TimestampedLogCommands),
 }
 
 /// An entry that is corrupt or unknown to this release.
@@ -42,7 +42,7 @@ pub(super) enum UnreadableEntryError {
     #[error("entry {0} cannot be read: {1}")]
     Malformed(LogPosition, DecodeError),
     #[error("entry {0} cannot be applied: {1}")]
-    Unsupported(LogPosition, UnsupportedCommand),
+    Unsupported(LogPosition, CommandTooNewError),
 }
 
 impl From<UnreadableEntryError> for io::Error {
@@ -75,7 +75,7 @@ impl CommittedEntry {
                     .map_err(|error| UnreadableEntryError::Malformed(to_log_position(&id), error))?;
                 let supported = entry.commands.iter().try_for_each(LogCommand::check_supported);
                 supported.map_err(|error| UnreadableEntryError::Unsupported(to_log_position(&id), error))?;
-                CommittedPayload::State(CommandBatchLogEntry { stamp: stamp.unwrap_or(entry.stamp), ..entry })
+                CommittedPayload::State(TimestampedLogCommands { stamp: stamp.unwrap_or(entry.stamp), ..entry })
             }
         };
         Ok(Self { id, change })
@@ -86,18 +86,18 @@ impl CommittedEntry {
     }
 
     /// `Blank` for a blank or membership entry.
-    pub(super) fn state_entry(&self) -> Option<&CommandBatchLogEntry> {
+    pub(super) fn command_batch(&self) -> Option<&TimestampedLogCommands> {
         if let CommittedPayload::State(entry) = &self.change { Some(entry) } else { None }
     }
 }
 
 impl AppliedReplicaState {
-    pub(super) fn decode_and_apply(&mut self, committed: &CommittedEntry) -> ApplyOutcome {
+    pub(super) fn apply_committed_entry(&mut self, committed: &CommittedEntry) -> ApplyOutcome {
         if let CommittedPayload::Membership(membership) = &committed.change {
             self.membership.clone_from(membership);
         }
         self.position = Some(committed.position());
-        committed.state_entry().map(|entry| self.state.apply(entry)).unwrap_or_default()
+        committed.command_batch().map(|entry| self.state.apply(entry)).unwrap_or_default()
     }
 }
 

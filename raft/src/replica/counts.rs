@@ -75,7 +75,7 @@ pub(crate) struct ShardCounters {
     hits: AtomicU64,
     misses: AtomicU64,
     leader_changes: AtomicU64,
-    namespace_reads: Mutex<BTreeMap<String, (u64, u64)>>,
+    lock_namespace_hits_and_misses: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
 impl ShardCounters {
@@ -89,11 +89,11 @@ impl ShardCounters {
         self.histograms.queue_seconds.observe(waited.as_secs_f64());
     }
 
-    pub(crate) fn record_apply_latency(&self, after: Duration) {
+    pub(crate) fn record_propose_to_apply_time(&self, after: Duration) {
         self.histograms.entry_seconds.observe(after.as_secs_f64());
     }
 
-    pub(crate) fn record_round_duration(&self, after: Duration) {
+    pub(crate) fn record_read_round_duration(&self, after: Duration) {
         self.histograms.round_seconds.observe(after.as_secs_f64());
     }
 
@@ -115,7 +115,7 @@ impl ShardCounters {
 
     /// Counts a hit or a miss for the namespace at `index`.
     pub(crate) fn record_namespace_lookup(&self, namespaces: &NamespaceTable, index: usize, is_hit: bool) {
-        let (name, mut counts) = (&namespaces.list()[index].name, self.namespace_reads());
+        let (name, mut counts) = (&namespaces.list()[index].name, self.lock_namespace_hits_and_misses());
         if let Some((hits, misses)) = counts.get_mut(name) {
             *(if is_hit { hits } else { misses }) += 1;
         } else {
@@ -126,11 +126,11 @@ impl ShardCounters {
     }
 
     /// Returns hits and misses by the name of the namespace.
-    pub(crate) fn namespace_reads(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
-        self.namespace_reads.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock_namespace_hits_and_misses(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
+        self.lock_namespace_hits_and_misses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn record_fallback(&self) {
+    pub(crate) fn count_read_round_fallback(&self) {
         self.fallbacks.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use steadfast_codec::types::{Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::context::CommandLimitsAndSeed;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::FailureKind;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::Shard;
 use super::content::AppliedReplicaState;
-use super::read::coalesce::CoalesceError;
+use super::read::coalesce::SharedReplyQueueError;
 use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
 use crate::mutant::Mutant;
@@ -54,7 +54,7 @@ impl From<ReadConfirmError> for ShardReadError {
 
 /// What a lookup found. It promises nothing yet: that is for whoever confirmed the state. The inner error is the
 /// deadline of a key that is still in the state but expired by the leader's clock: the state's time must advance first.
-type LookupResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
+type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
 
 /// What a read looks for: one or more reads of one shard.
 pub(crate) trait ReadQuery: Send + Sync {
@@ -68,7 +68,7 @@ pub(crate) trait ReadQuery: Send + Sync {
         shard: &Shard,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
-    ) -> impl Future<Output = LookupResult<Self::Body>> + Send;
+    ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send;
 
     /// Returns the keys of the read at `index`.
     fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]>;
@@ -92,8 +92,8 @@ impl ReadQuery for Key {
         shard: &Shard,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         _deadline: Instant,
-    ) -> impl Future<Output = LookupResult<Self::Body>> + Send {
-        let (header, content) = shard.header_and_content();
+    ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send {
+        let (header, content) = shard.response_header_and_state();
         std::future::ready(get_key(header, &content.state, self, stamp))
     }
 
@@ -114,11 +114,11 @@ impl ReadQuery for Key {
 }
 
 /// Read-only calls. As many of the first are answered as fit.
-impl ReadQuery for Vec<RedisCall> {
-    type Body = Vec<CallReply>;
+impl ReadQuery for Vec<RedisOpcodeAndArgs> {
+    type Body = Vec<RedisReply>;
 
     fn slot(&self) -> Option<Slot> {
-        self.iter().flat_map(RedisCall::keys).next().map(Slot::for_key_bytes)
+        self.iter().flat_map(RedisOpcodeAndArgs::keys).next().map(Slot::for_key_bytes)
     }
 
     async fn look_up(
@@ -126,10 +126,10 @@ impl ReadQuery for Vec<RedisCall> {
         shard: &Shard,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
-    ) -> LookupResult<Self::Body> {
-        let context = CommandLimitsAndSeed::unlogged(runtime::task_rng().random());
+    ) -> UnconfirmedReadResult<Self::Body> {
+        let context = CommandLimitsAndSeed::with_default_limits(runtime::task_rng().random());
         let quick = {
-            let (header, content) = shard.header_and_content();
+            let (header, content) = shard.response_header_and_state();
             run_read_commands(header, &content.state, self, stamp(&content.state), context.with_quick_limits())
         };
         let Ok(Ok((_, outputs))) = &quick else { return quick };
@@ -144,14 +144,14 @@ impl ReadQuery for Vec<RedisCall> {
     }
 
     fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {
-        outputs.iter().map(|output| *output != CallReply::Nil)
+        outputs.iter().map(|output| *output != RedisReply::Nil)
     }
 }
 
 impl Shard {
     /// Locks the content for reading, and describes it.
-    pub(crate) fn header_and_content(&self) -> (ResponseHeader, RwLockReadGuard<'_, AppliedReplicaState>) {
-        let (leadership, content) = (self.leadership(), self.content());
+    pub(crate) fn response_header_and_state(&self) -> (ResponseHeader, RwLockReadGuard<'_, AppliedReplicaState>) {
+        let (leadership, content) = (self.leadership(), self.read_applied_state());
         let header = ResponseHeader {
             shard: self.group().shard,
             node: self.replica_id().node(),
@@ -176,10 +176,10 @@ impl Shard {
         loop {
             match query.look_up(self, |_| self.time().next_stamp(&self.voter_sets()), deadline).await? {
                 Ok((header, body)) => {
-                    self.record_key_accesses(query, &body);
+                    self.record_hits_for_eviction(query, &body);
                     return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));
                 }
-                Err(due) => self.advance_time_past(due, deadline).await?,
+                Err(due) => self.propose_tick_and_wait_until(due, deadline).await?,
             }
         }
     }
@@ -194,12 +194,12 @@ impl Shard {
         match tokio::time::timeout_at(deadline, asked).await {
             Ok(Ok(true)) => {
                 let (header, body) = self.read_local(query, deadline).await?;
-                self.record_key_accesses(query, &body);
+                self.record_hits_for_eviction(query, &body);
                 Ok(Some(ShardResponse::new(header, FreshnessGuarantee::Lease, body)))
             }
             Ok(Ok(false)) => Ok(None),
-            Ok(Err(CoalesceError::Overloaded)) => Err(ShardReadError::Overloaded),
-            Ok(Err(CoalesceError::Closed)) => Err(ShardReadError::Halted),
+            Ok(Err(SharedReplyQueueError::Overloaded)) => Err(ShardReadError::Overloaded),
+            Ok(Err(SharedReplyQueueError::Closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) => Err(ShardReadError::Deadline),
         }
     }
@@ -225,17 +225,17 @@ impl Shard {
     /// Runs a slow call on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
     async fn run_slow_read(
         &self,
-        call: RedisCall,
+        call: RedisOpcodeAndArgs,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
         context: CommandLimitsAndSeed,
         deadline: Instant,
-    ) -> LookupResult<Vec<CallReply>> {
+    ) -> UnconfirmedReadResult<Vec<RedisReply>> {
         let permit = Arc::clone(&self.inner.long_reads).acquire_owned();
         let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, permit).await else {
             return Err(ShardReadError::Overloaded);
         };
         let (header, view) = {
-            let (header, content) = self.header_and_content();
+            let (header, content) = self.response_header_and_state();
             (header, content.state.clone())
         };
         let stamp = stamp(&view);
@@ -255,7 +255,7 @@ impl Shard {
     }
 
     /// Tells eviction which keys were found.
-    fn record_key_accesses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
+    fn record_hits_for_eviction<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
         self.inner.eviction.record_hits(|| {
             let hits = Q::hit_flags(body).enumerate().filter(|(_, is_hit)| *is_hit);
             hits.flat_map(|(index, _)| query.keys(index)).collect()
@@ -263,22 +263,26 @@ impl Shard {
     }
 
     /// Counts the reads among logged calls as any others: as hits or misses, and as uses of their keys.
-    pub(crate) fn record_logged_reads(&self, request: &WriteRequest, result: &WriteResult) {
+    pub(crate) fn count_reads_in_write_batch(&self, request: &WriteRequest, result: &WriteResult) {
         if request.commands.len() != result.results().len() {
             return;
         }
-        let calls = request.calls().zip(result.outputs());
+        let calls = request.calls().zip(result.call_replies());
         let reads = calls.filter(|(call, _)| !call.is_write() && call.slot().is_some());
-        let outcome = |output: &CallReply| if *output == CallReply::Nil { CallReply::Nil } else { CallReply::Done };
+        let outcome = |output: &RedisReply| if *output == RedisReply::Nil { RedisReply::Nil } else { RedisReply::Done };
         let (calls, outputs): (Vec<_>, Vec<_>) = reads.map(|(call, output)| (call.clone(), outcome(output))).unzip();
         if !calls.is_empty() {
             self.count_hits_and_misses(&calls, &outputs);
-            self.record_key_accesses(&calls, &outputs);
+            self.record_hits_for_eviction(&calls, &outputs);
         }
     }
 
-    pub(super) async fn advance_time_past(&self, due: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
-        self.inner.proposer.request_tick();
+    pub(super) async fn propose_tick_and_wait_until(
+        &self,
+        due: LogTime,
+        deadline: Instant,
+    ) -> Result<(), ShardReadError> {
+        self.inner.proposer.request_entry_even_if_empty();
         self.wait_until_time_past(due, deadline).await
     }
 
@@ -296,10 +300,10 @@ impl Shard {
 fn run_read_commands(
     header: ResponseHeader,
     state: &ShardStateMachine,
-    calls: &[RedisCall],
+    calls: &[RedisOpcodeAndArgs],
     stamp: Option<LogTime>,
     context: CommandLimitsAndSeed,
-) -> LookupResult<Vec<CallReply>> {
+) -> UnconfirmedReadResult<Vec<RedisReply>> {
     let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
     let outputs = state.run_reads(calls, now, context);
     let outputs = outputs.map_err(|error| ShardReadError::NotOwner(error.epoch))?;
@@ -311,7 +315,7 @@ fn get_key(
     state: &ShardStateMachine,
     key: &Key,
     stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
-) -> LookupResult<Option<FoundKey>> {
+) -> UnconfirmedReadResult<Option<FoundKey>> {
     let Some(stored) = get_if_slot_owned(state, key)? else { return Ok(Ok((header, None))) };
     let mut expires_in = None;
     if let Some(due) = stored.deadline() {

@@ -44,7 +44,7 @@ pub(crate) struct SharedReplicaState {
     recency: Mutex<KeyRecencyTable>,
     evicted: AtomicU64,
     expired: AtomicU64,
-    applied: watch::FifoWatchSender<ApplyProgress>,
+    applied: watch::LatestValueSender<ApplyProgress>,
     /// Notified while a key has a deadline. Following `applied` instead would wake a task for every entry.
     pub(super) has_deadline: Notify,
     halted: OnceLock<String>,
@@ -81,7 +81,7 @@ impl SharedReplicaState {
         capacity.update_usage(0, bytes);
         Self {
             group,
-            applied: watch::FifoWatchSender::new(ApplyProgress::from_content(&content)),
+            applied: watch::LatestValueSender::new(ApplyProgress::from_content(&content)),
             has_deadline: Notify::new(),
             history: Arc::new(ShardEventHistory::new(
                 WatchEventCursor::after_applied(content.position),
@@ -124,7 +124,7 @@ impl SharedReplicaState {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn watch_progress(&self) -> watch::FifoWatchReceiver<ApplyProgress> {
+    pub(crate) fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
         self.applied.subscribe()
     }
 
@@ -151,7 +151,7 @@ impl SharedReplicaState {
     }
 
     /// Tells waiters, watchers and counters what an entry has changed, once readers can see `content`.
-    pub(super) fn notify_changes(
+    pub(super) fn wake_watchers_and_update_usage(
         &self,
         committed: &CommittedEntry,
         content: &AppliedReplicaState,
@@ -165,7 +165,7 @@ impl SharedReplicaState {
             self.history.append_entry_events(committed.position().index, &changes.events);
         }
         let state = &content.state;
-        let eviction = committed.state_entry().and_then(|entry| entry.eviction.as_ref());
+        let eviction = committed.command_batch().and_then(|entry| entry.eviction.as_ref());
         if let Some(eviction) = eviction.filter(|it| it.policy != EvictionPolicy::NoEviction) {
             // Evicted keys come last.
             let written = changes.keys.len() - usize::try_from(changes.evicted).unwrap_or(0);
@@ -175,7 +175,7 @@ impl SharedReplicaState {
         }
         let has_grown = self.state_bytes() < state.bytes();
         self.set_state_bytes(state.bytes());
-        self.capacity.on_entry_applied(has_grown, 0 < changes.evicted);
+        self.capacity.signal_pressure_after_apply(has_grown, 0 < changes.evicted);
         self.evicted.fetch_add(changes.evicted, Ordering::Relaxed);
         self.expired.fetch_add(changes.expired, Ordering::Relaxed);
         if !changes.to_free.is_empty() {

@@ -64,7 +64,7 @@ impl TargetMembership {
 
 impl EffectiveMembership {
     /// Returns the voters, unless they are being changed.
-    pub(crate) fn stable_voters(&self) -> Option<BTreeSet<ReplicaId>> {
+    pub(crate) fn voters_unless_joint(&self) -> Option<BTreeSet<ReplicaId>> {
         match &self.stored.membership().get_joint_config()[..] {
             [voters] => Some(voters.iter().copied().map(ReplicaId).collect()),
             _joint => None,
@@ -81,13 +81,13 @@ impl EffectiveMembership {
     }
 
     pub(crate) fn matches(&self, wanted: &TargetMembership) -> bool {
-        self.stable_voters().as_ref() == Some(&wanted.voters) && self.replicas() == wanted.all_replicas()
+        self.voters_unless_joint().as_ref() == Some(&wanted.voters) && self.replicas() == wanted.all_replicas()
     }
 }
 
 impl Shard {
     /// Returns the membership in effect, if this replica leads.
-    pub(crate) fn effective_membership(&self) -> Option<EffectiveMembership> {
+    pub(crate) fn effective_membership_if_leader(&self) -> Option<EffectiveMembership> {
         let metrics = self.inner.metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader && metrics.vote.committed;
         leads.then(|| EffectiveMembership { vote: metrics.vote, stored: (*metrics.membership_config).clone() })
@@ -103,8 +103,8 @@ impl Shard {
     /// now.
     pub(crate) async fn is_membership_committed(&self, seen: &EffectiveMembership, deadline: Instant) -> bool {
         self.linearizable_barrier(deadline).await.is_ok()
-            && self.effective_membership().as_ref() == Some(seen)
-            && self.content().membership == seen.stored
+            && self.effective_membership_if_leader().as_ref() == Some(seen)
+            && self.read_applied_state().membership == seen.stored
     }
 
     /// Takes the next step from the members that were `seen` to those that are `wanted`.
@@ -128,13 +128,13 @@ impl Shard {
             let what = format!("{} learn", format_replica_ids(&missing));
             return self.change_membership(seen, &what, ChangeMembers::AddNodes(learners)).await;
         }
-        if seen.stable_voters().as_ref() != Some(&wanted.voters) {
+        if seen.voters_unless_joint().as_ref() != Some(&wanted.voters) {
             if let Some(waits) = self.voter_change_blocker(seen, wanted) {
                 return Ok(waits);
             }
             // A leader elected during a change that removes it can only finish that change.
-            if seen.stable_voters().is_some() && !wanted.voters.contains(&self.replica_id()) {
-                return self.transfer_to_remaining_voter(seen, wanted, deadline).await;
+            if seen.voters_unless_joint().is_some() && !wanted.voters.contains(&self.replica_id()) {
+                return self.hand_leadership_to_kept_voter(seen, wanted, deadline).await;
             }
             let voters = wanted.voters.iter().map(|replica| replica.0).collect();
             let what = format!("{} vote", format_replica_ids(&wanted.voters));
@@ -188,7 +188,7 @@ impl Shard {
         lacking.map(|set| MembershipStepResult::Blocked(format!("no majority of {} responds", format_replica_ids(set))))
     }
 
-    async fn transfer_to_remaining_voter(
+    async fn hand_leadership_to_kept_voter(
         &self,
         seen: &EffectiveMembership,
         wanted: &TargetMembership,

@@ -65,10 +65,10 @@ use self::election::campaign::RestartElectionGuard;
 use self::log::RaftLogStore;
 use self::machine::{ApplyProgress, SharedReplicaState, StateMachineAdapter};
 use self::network::ReplicaNetwork;
-use self::read::coalesce::{CoalescingSender, coalescing_channel};
+use self::read::coalesce::{SharedReplyRequester, coalescing_channel};
 use self::read::lease::{LeaderLeaseChecker, SuspendDetector};
 use self::read::linearizable::PendingReadQueue;
-use self::read::read_index::ReadIndex;
+use self::read::read_index::ReadIndexResponse;
 use self::read::stale::StalenessTracker;
 use self::snapshots::ShardSnapshots;
 use self::snapshots::compaction::SnapshotQueue;
@@ -77,7 +77,7 @@ use self::snapshots::snapshot_data::SnapshotData;
 use self::time::ShardClock;
 use self::types::OpenraftTypeConfig;
 use self::write::capacity::NodeMemoryCapacity;
-use self::write::eviction::EvictionTracker;
+use self::write::eviction::EvictionBudgetAndReadTracker;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
 use crate::sys::runtime::{self, Task, watch};
@@ -124,7 +124,7 @@ pub(crate) struct ShardOpenParams {
     /// Notified when reads are waiting for a quorum check.
     pub reads_wait: Arc<Notify>,
     /// The groups that the log asks to snapshot.
-    pub pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
+    pub pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
     /// Aligns the proposals of the node's shards.
     pub pacer: ProposalPacer,
     /// Permits for the node's slow reads, which run off the runtimes.
@@ -149,7 +149,7 @@ struct ShardInner {
     metrics: RaftMetricsReceiver,
     server_metrics: RaftServerMetricsReceiver,
     replica: Arc<SharedReplicaState>,
-    eviction: Arc<EvictionTracker>,
+    eviction: Arc<EvictionBudgetAndReadTracker>,
     log: GroupLog,
     snapshots: ShardSnapshots,
     proposer: Proposer,
@@ -157,8 +157,8 @@ struct ShardInner {
     long_reads: Arc<Semaphore>,
     /// Held while scripts are tried on a copy of the state.
     script_trial: Arc<tokio::sync::Mutex<()>>,
-    leases: CoalescingSender<bool>,
-    indexes: CoalescingSender<Option<ReadIndex>>,
+    leases: SharedReplyRequester<bool>,
+    indexes: SharedReplyRequester<Option<ReadIndexResponse>>,
     freshness: StalenessTracker,
     network: ReplicaNetwork,
     restart_guard: RestartElectionGuard,
@@ -214,7 +214,7 @@ impl Shard {
             .map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
         let counts = Arc::new(ShardCounters::default());
         let (snapshot_requests, askers) = mpsc::channel(limits::SNAPSHOT_WAITERS_MAX);
-        let eviction = Arc::new(EvictionTracker::new(Arc::clone(&replica)));
+        let eviction = Arc::new(EvictionBudgetAndReadTracker::new(Arc::clone(&replica)));
         let (proposer, propose_loop) = write::propose::proposal_queue(
             raft.clone(),
             Arc::clone(&time),
@@ -269,15 +269,18 @@ impl Shard {
 
     fn spawn_background_tasks(
         &self,
-        pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
+        pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
         askers: mpsc::Receiver<snapshots::compaction::SnapshotRequestWaiter>,
     ) {
         self.attach_task(runtime::spawn(read::stale::run_staleness_refresher(self.clone())));
         self.attach_task(runtime::spawn(self.inner.restart_guard.enable_elections_on_expiry(self.raft().clone())));
-        self.attach_task(runtime::spawn(time::propose_ticks(self.clone())));
+        self.attach_task(runtime::spawn(time::run_expiry_tick_loop(self.clone())));
         self.attach_task(runtime::spawn(counts::count_leader_changes(self.clone())));
         self.attach_task(runtime::spawn(election::campaign::run_fast_failover(self.clone())));
-        self.attach_task(runtime::spawn(snapshots::compaction::drop_slow_followers(self.clone(), pressure.clone())));
+        self.attach_task(runtime::spawn(snapshots::compaction::cut_off_laggards_if_log_full(
+            self.clone(),
+            pressure.clone(),
+        )));
         let turns = self.inner.snapshot_queue.clone();
         self.attach_task(runtime::spawn(snapshots::compaction::run_compaction(self.clone(), turns, pressure, askers)));
         self.attach_task(runtime::spawn(self.clone().run_heartbeat_loop()));
@@ -308,7 +311,7 @@ impl Shard {
     }
 
     /// Locks what the replica holds, for a lookup.
-    pub(crate) fn content(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
+    pub(crate) fn read_applied_state(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
         self.inner.replica.read_content()
     }
 
@@ -318,11 +321,11 @@ impl Shard {
     }
 
     /// Returns the bytes of its recent events.
-    pub(crate) fn history_bytes(&self) -> u64 {
+    pub(crate) fn watch_history_bytes(&self) -> u64 {
         self.inner.replica.history.memory_bytes() as u64
     }
 
-    pub(crate) fn watch_progress(&self) -> watch::FifoWatchReceiver<ApplyProgress> {
+    pub(crate) fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
         self.inner.replica.watch_progress()
     }
 
@@ -391,7 +394,7 @@ impl Shard {
 
     /// Returns what one of the tasks given to [`Shard::attach_task`] panicked with, if one did.
     pub(crate) fn task_panic_message(&self) -> Option<String> {
-        runtime::reap_finished_tasks(&mut self.lock_tasks())
+        runtime::reap_tasks_returning_panic(&mut self.lock_tasks())
     }
 
     fn lock_tasks(&self) -> std::sync::MutexGuard<'_, Vec<Task<()>>> {

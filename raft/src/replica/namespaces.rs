@@ -19,17 +19,17 @@ pub struct NamespaceCacheStats {
 impl Shard {
     /// Counts a read for the namespaces of its keys: as a hit or miss of the first, and as a use of each.
     pub(super) fn record_namespace_reads<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
-        let content = self.content();
+        let content = self.read_applied_state();
         let namespaces = content.state.namespaces();
         if namespaces.is_empty() {
             return;
         }
         let count = |position: usize, key: &[u8], is_hit: bool| {
-            let Ok(index) = namespaces.settings().find_by_key(key) else { return };
+            let Ok(index) = namespaces.settings().binary_search_by_key_prefix(key) else { return };
             if position == 0 {
                 self.inner.counts.record_namespace_lookup(namespaces.settings(), index, is_hit);
             }
-            if is_hit && namespaces.tracks_usage(index) && self.is_leader() {
+            if is_hit && namespaces.needs_access_stats_now(index) && self.is_leader() {
                 self.inner.eviction.record_namespace_hit(index, key);
             }
         };
@@ -39,11 +39,11 @@ impl Shard {
     }
 
     pub(crate) fn namespace_counts(&self) -> Vec<(String, NamespaceCacheStats)> {
-        let content = self.content();
-        let (namespaces, reads) = (content.state.namespaces(), self.inner.counts.namespace_reads());
+        let content = self.read_applied_state();
+        let (namespaces, reads) = (content.state.namespaces(), self.inner.counts.lock_namespace_hits_and_misses());
         let counts = namespaces.settings().list().iter().enumerate().map(|(index, it)| {
             let (hits, misses) = reads.get(&it.name).copied().unwrap_or_default();
-            let (usage, evicted) = (namespaces.usage(index), namespaces.activity()[index].evicted);
+            let (usage, evicted) = (namespaces.usage(index), namespaces.eviction_states()[index].evicted);
             let (keys, bytes) = (usage.keys as u64, usage.bytes);
             (it.name.clone(), NamespaceCacheStats { hits, misses, keys, bytes, evicted })
         });

@@ -43,8 +43,8 @@ impl ShardClock {
     }
 
     /// Returns the time to report to peers: the newest known stamp plus the time since, if known.
-    pub(crate) fn time_to_report(&self) -> Option<LogTime> {
-        lock(&self.log_clock).time_to_report(self.clock.boottime())
+    pub(crate) fn current_log_time(&self) -> Option<LogTime> {
+        lock(&self.log_clock).advance_and_read_log_time(self.clock.boottime())
     }
 
     pub(crate) fn observe_applied(&self, stamp: LogTime) {
@@ -66,7 +66,7 @@ const TICK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Proposes ticks until the shard stops.
-pub(crate) async fn propose_ticks(shard: Shard) {
+pub(crate) async fn run_expiry_tick_loop(shard: Shard) {
     let progress = shard.watch_progress();
     loop {
         let next = progress.borrow().next_deadline;
@@ -79,10 +79,10 @@ pub(crate) async fn propose_ticks(shard: Shard) {
 }
 
 async fn tick_at_deadline(shard: &Shard, deadline: LogTime) {
-    let now = shard.time().time_to_report().unwrap_or_default();
+    let now = shard.time().current_log_time().unwrap_or_default();
     let left_ms = deadline.0.saturating_sub(now.0);
     if left_ms == 0 {
-        shard.inner.proposer.request_tick();
+        shard.inner.proposer.request_entry_even_if_empty();
     }
     let wait = Duration::from_millis(left_ms).clamp(TICK_INTERVAL_MIN, RECHECK_INTERVAL_MAX);
     tokio::time::sleep(wait).await;

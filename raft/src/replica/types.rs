@@ -9,11 +9,11 @@ use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftTypeConfig};
 use steadfast_codec::types::{LeaderTerm, LogPosition, ReplicaId, Vote};
-use steadfast_state::entry::reply::CommandReply;
+use steadfast_state::entry::reply::LogCommandReply;
 
 use crate::sys::runtime::SeededRuntime;
 
-/// An encoded [`steadfast_state::entry::CommandBatchLogEntry`]. Cheap to clone: openraft clones each entry for every
+/// An encoded [`steadfast_state::entry::TimestampedLogCommands`]. Cheap to clone: openraft clones each entry for every
 /// follower and for apply.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedEntry(pub Bytes);
@@ -51,7 +51,7 @@ pub struct OpenraftTypeConfig;
 impl RaftTypeConfig for OpenraftTypeConfig {
     type D = EncodedEntry;
     /// One for each command of an entry. None for entries of Raft's own.
-    type R = Vec<CommandReply>;
+    type R = Vec<LogCommandReply>;
     type NodeId = u64;
     type Node = EmptyNode;
     type Term = u64;

@@ -65,7 +65,7 @@ pub(crate) async fn run_read_confirmer(router: Arc<RequestRouter>) {
         tokio::select! {
             biased;
             Some(()) = late.next() => continue,
-            () = router.replicas.wait_for_pending_reads() => {}
+            () = router.replicas.wait_until_a_read_is_queued() => {}
         }
         let taken: Vec<ReadBatch> = router.replicas.all().iter().filter_map(Shard::take_pending_reads).collect();
         if taken.is_empty() {
@@ -83,7 +83,7 @@ pub(crate) async fn run_read_confirmer(router: Arc<RequestRouter>) {
             }
         }
         if !round.is_decided() {
-            late.push(round.finish().boxed());
+            late.push(round.await_late_acks_or_fall_back().boxed());
         }
     }
 }
@@ -118,7 +118,7 @@ impl ReadConfirmRound {
             deadline,
         };
         for taken in taken {
-            let Some(quorum_check) = taken.shard().quorum_check() else {
+            let Some(quorum_check) = taken.shard().new_quorum_check_if_leader() else {
                 round.needs_fallback.push(taken);
                 continue;
             };
@@ -137,7 +137,7 @@ impl ReadConfirmRound {
         let began = Instant::now();
         if let Some((node, since)) = *quickest
             && began < since + FASTEST_PEER_PERIOD
-            && self.undecided.values().all(|(_, check)| check.is_completed_by(node))
+            && self.undecided.values().all(|(_, check)| check.would_reach_quorum_with(node))
         {
             self.send_requests(router, |to| to == node);
             self.collect_responses(began + HEDGE_DELAY).await;
@@ -199,7 +199,7 @@ impl ReadConfirmRound {
     }
 
     /// Waits for the remaining responses, and leaves undecided groups to openraft.
-    async fn finish(mut self) {
+    async fn await_late_acks_or_fall_back(mut self) {
         let unfit =
             join_all(std::mem::take(&mut self.needs_fallback).into_iter().map(ReadBatch::fall_back_to_openraft));
         let undecided = async {
@@ -220,14 +220,15 @@ async fn await_peer_response(
 
 impl RequestRouter {
     /// Replies to a leader whether this node has voted for anyone above it.
-    pub(crate) fn handle_confirm(&self, body: Bytes) -> Result<Bytes, DecodeError> {
+    pub(crate) fn handle_leadership_confirm_rpc(&self, body: Bytes) -> Result<Bytes, DecodeError> {
         let questions = decode_confirm_request(body)?;
         let mut response = BytesMut::with_capacity(3 + questions.len());
         VERSION.put(&mut response);
         response.put_len16(questions.len());
         for VoteConfirmRequest { group, to, term } in questions {
             let vote = Vote { term, committed: true };
-            let confirms = self.replicas.get_by_group(group).is_some_and(|shard| shard.confirms_vote(to, vote));
+            let confirms =
+                self.replicas.get_by_group(group).is_some_and(|shard| shard.has_seen_no_higher_vote(to, vote));
             confirms.put(&mut response);
         }
         Ok(response.freeze())

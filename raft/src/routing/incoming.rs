@@ -6,14 +6,14 @@ use bytes::Bytes;
 use steadfast_codec::types::{GroupId, Key, ReplicaId, ShardId};
 use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::call::{CALLS, RedisCall};
+use steadfast_state::entry::call::{CALLS, RedisOpcodeAndArgs};
 use steadfast_state::entry::request::WriteRequest;
 use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, request_tag};
-use super::read::{ClusterMapVersionRequest, ReadRequest, ScanRequest};
+use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::ReadConsistency;
@@ -22,11 +22,11 @@ use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
     Get(ReadRequest<Key>),
-    Calls(ReadRequest<Vec<RedisCall>>),
+    Calls(ReadRequest<Vec<RedisOpcodeAndArgs>>),
     Write(WriteRequest),
     Keyless(KeylessWriteRequest),
     Change(ShardAdminCommandRequest),
-    Scan(ScanRequest),
+    Scan(ShardKeyScanRequest),
     MapVersion,
 }
 
@@ -55,7 +55,7 @@ impl ForwardedRequest {
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
                 let (shard, is_stale) = (input.read()?, tag == request_tag::REQUEST_STALE_SCAN);
                 let consistency = if is_stale { input.read()? } else { ReadConsistency::Linearizable };
-                Self::Scan(ScanRequest { shard, consistency, scan: decode_scan_request(&mut input)? })
+                Self::Scan(ShardKeyScanRequest { shard, consistency, scan: decode_scan_request(&mut input)? })
             }
             tag => return Err(DecodeError::UnknownTag { what: "operation", tag }),
         };
@@ -68,7 +68,7 @@ impl ForwardedRequest {
             Self::Get(_) | Self::Calls(_) | Self::Write(_) => None,
             Self::Keyless(KeylessWriteRequest { shard, .. })
             | Self::Change(ShardAdminCommandRequest { shard, .. })
-            | Self::Scan(ScanRequest { shard, .. }) => Some(*shard),
+            | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
             Self::MapVersion => Some(ShardId::META),
         }
     }

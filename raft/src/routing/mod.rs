@@ -1,4 +1,4 @@
-//! Request routing. [`RequestRouter::serve`] takes a [request](request::ShardRequest) to the leader of its shard, here
+//! Request routing. [`RequestRouter::route_and_serve_with_retries`] takes a [request](request::ShardRequest) to the leader of its shard, here
 //! or on a peer. The router keeps no state between requests; [`confirm`] batches the quorum checks of reads.
 //!
 //! This file has the requests to the meta shard. They return once the local table has caught up.
@@ -41,7 +41,7 @@ impl RequestRouter {
 
     /// Waits until this node's map is at least what the meta shard had when this was called.
     pub(crate) async fn wait_for_newest_map(&self, deadline: Instant) -> Result<(), String> {
-        let asked = self.serve(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await;
+        let asked = self.route_and_serve_with_retries(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await;
         let version = asked.map_err(|error| error.to_string())?;
         if self.wait_for_map(version, deadline).await {
             return Ok(());
@@ -56,7 +56,7 @@ impl RequestRouter {
         deadline: Instant,
     ) -> Result<(SlotMapEpoch, bool), RequestError> {
         let change = ShardAdminCommandRequest { shard: ShardId::META, command: LogCommand::Meta(command) };
-        let (version, changed) = self.serve(&change, ForwardingMode::Proxy, deadline).await?;
+        let (version, changed) = self.route_and_serve_with_retries(&change, ForwardingMode::Proxy, deadline).await?;
         // The change stands even if the local table does not catch up in time.
         self.wait_for_map(version, deadline).await;
         Ok((version, changed))
@@ -70,7 +70,7 @@ impl RequestRouter {
     }
 
     /// Waits until every node of the cluster understands operations in its log.
-    pub(crate) async fn wait_for_command_support(&self, deadline: Instant) -> Result<(), RequestRefusal> {
+    pub(crate) async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
         let known = |release: ReleaseVersion| ReleaseVersion::V0_2 <= release;
         if known(self.ctx.routing_table().cluster_map().release()) {
             return Ok(());
@@ -80,7 +80,7 @@ impl RequestRouter {
         if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
             return Ok(());
         }
-        Err(if self.ctx.routing_table().is_known() {
+        Err(if self.ctx.routing_table().has_cluster_map() {
             RequestRefusal::OldRelease
         } else {
             self.replicas.no_map_refusal()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -14,8 +14,8 @@ use super::forward::{expect_tag, request_tag, response_tag};
 use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyScanRequest, ReadConsistency, RequestRefusal, ResponseHeader,
-    ShardResponse, ShardScanPage,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyScanRangeAndLimits, ReadConsistency, RequestRefusal,
+    ResponseHeader, ShardResponse, ShardScanPage,
 };
 use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
@@ -29,9 +29,9 @@ pub(crate) struct ReadRequest<Q> {
 
 /// Lists keys of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ScanRequest {
+pub(crate) struct ShardKeyScanRequest {
     pub(crate) shard: ShardId,
-    pub(crate) scan: KeyScanRequest,
+    pub(crate) scan: KeyScanRangeAndLimits,
     pub(crate) consistency: ReadConsistency,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct ScanRequest {
 pub(crate) struct ClusterMapVersionRequest;
 
 /// The bytes of a query and of what it finds.
-pub(crate) trait ForwardedQuery: ReadQuery + Encode {
+pub(crate) trait ReadQueryWireCodec: ReadQuery + Encode {
     const REQUEST_TAG: u8;
     const RESPONSE_TAG: u8;
 
@@ -49,7 +49,7 @@ pub(crate) trait ForwardedQuery: ReadQuery + Encode {
 }
 
 /// A zero byte, or a [`FoundKey`], whose first byte is never zero.
-impl ForwardedQuery for Key {
+impl ReadQueryWireCodec for Key {
     const REQUEST_TAG: u8 = request_tag::GET;
     const RESPONSE_TAG: u8 = response_tag::FOUND;
 
@@ -66,22 +66,22 @@ impl ForwardedQuery for Key {
 }
 
 /// As the outputs of a batch that ran.
-impl ForwardedQuery for Vec<RedisCall> {
+impl ReadQueryWireCodec for Vec<RedisOpcodeAndArgs> {
     const REQUEST_TAG: u8 = request_tag::CALLS;
     const RESPONSE_TAG: u8 = response_tag::RESPONSE_OUTPUTS;
 
-    fn encode_body(outputs: &Vec<CallReply>, out: &mut impl ByteSink) {
+    fn encode_body(outputs: &Vec<RedisReply>, out: &mut impl ByteSink) {
         true.put(out);
         LIST32.put(outputs, out);
     }
 
-    fn decode_body(input: &mut Bytes) -> Result<Vec<CallReply>, DecodeError> {
+    fn decode_body(input: &mut Bytes) -> Result<Vec<RedisReply>, DecodeError> {
         expect_tag(input.read()?, 1)?;
         LIST32.get(input)
     }
 }
 
-impl<Q: ForwardedQuery> ShardRequest for ReadRequest<Q> {
+impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     type Response = ShardResponse<Q::Body>;
 
     fn destination(&self) -> ShardDestination {
@@ -98,7 +98,7 @@ impl<Q: ForwardedQuery> ShardRequest for ReadRequest<Q> {
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         let response = read_shard(shard, &self.query, self.consistency, deadline).await;
-        router.finish_read(shard, &self.query, response)
+        router.count_hits_or_map_read_error(shard, &self.query, response)
     }
 
     /// A lease is the leader's. This promises as much, and says what it is.
@@ -109,7 +109,7 @@ impl<Q: ForwardedQuery> ShardRequest for ReadRequest<Q> {
         deadline: Instant,
     ) -> Option<BoxFuture<'a, AttemptResult<Self::Response>>> {
         Some(Box::pin(async move {
-            router.finish_read(shard, &self.query, shard.read_by_index(&self.query, deadline).await)
+            router.count_hits_or_map_read_error(shard, &self.query, shard.read_by_index(&self.query, deadline).await)
         }))
     }
 
@@ -128,11 +128,11 @@ impl<Q: ForwardedQuery> ShardRequest for ReadRequest<Q> {
     }
 
     fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {
-        add_staleness(response, time, self.consistency)
+        add_transit_to_staleness(response, time, self.consistency)
     }
 }
 
-impl ShardRequest for ScanRequest {
+impl ShardRequest for ShardKeyScanRequest {
     type Response = ShardResponse<ShardScanPage>;
 
     fn destination(&self) -> ShardDestination {
@@ -151,7 +151,7 @@ impl ShardRequest for ScanRequest {
         let scanned = scan_shard(shard, &self.scan, self.consistency, deadline).await;
         let (page, guarantee) = scanned.map_err(|failure| router.map_read_error(shard, failure))?;
         let (applied, log_time, map_epoch) = (page.applied, page.log_time, page.epoch);
-        let header = ResponseHeader { applied, log_time, map_epoch, ..shard.header_and_content().0 };
+        let header = ResponseHeader { applied, log_time, map_epoch, ..shard.response_header_and_state().0 };
         Ok(ShardResponse::new(header, guarantee, page))
     }
 
@@ -182,7 +182,7 @@ impl ShardRequest for ScanRequest {
     }
 
     fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {
-        add_staleness(response, time, self.consistency)
+        add_transit_to_staleness(response, time, self.consistency)
     }
 }
 
@@ -199,7 +199,7 @@ impl ShardRequest for ClusterMapVersionRequest {
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<SlotMapEpoch> {
         shard.linearizable_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
-        Ok(shard.content().state.cluster_map().version())
+        Ok(shard.read_applied_state().state.cluster_map().version())
     }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
@@ -217,7 +217,7 @@ impl ShardRequest for ClusterMapVersionRequest {
 }
 
 impl RequestRouter {
-    fn finish_read<Q: ReadQuery>(
+    fn count_hits_or_map_read_error<Q: ReadQuery>(
         &self,
         shard: &Shard,
         query: &Q,
@@ -277,7 +277,7 @@ async fn read_shard<Q: ReadQuery>(
 
 async fn scan_shard(
     shard: &Shard,
-    scan: &KeyScanRequest,
+    scan: &KeyScanRangeAndLimits,
     consistency: ReadConsistency,
     deadline: Instant,
 ) -> Result<(ShardScanPage, FreshnessGuarantee), ShardReadError> {
@@ -292,7 +292,7 @@ async fn scan_shard(
 }
 
 /// Adds the time in transit to a stale response's age, and refuses it if that is too much.
-fn add_staleness<T>(
+fn add_transit_to_staleness<T>(
     response: &mut ShardResponse<T>,
     transit: Duration,
     consistency: ReadConsistency,

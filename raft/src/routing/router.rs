@@ -51,7 +51,7 @@ struct DiskFullLeaders {
 }
 
 /// Where a request goes, as of one attempt.
-pub(crate) struct RouteTarget {
+pub(crate) struct ResolvedShardAndLocalReplica {
     table: Arc<RoutingTable>,
     /// The shard; `None` while the map is not known.
     pub(crate) shard: Option<ShardId>,
@@ -59,7 +59,7 @@ pub(crate) struct RouteTarget {
 }
 
 impl RequestRouter {
-    pub(crate) async fn serve<R: ShardRequest>(
+    pub(crate) async fn route_and_serve_with_retries<R: ShardRequest>(
         &self,
         request: &R,
         route: ForwardingMode,
@@ -77,7 +77,7 @@ impl RequestRouter {
                 }
                 (Some(shard), ForwardingMode::Proxy) => self.serve_at_known_leader(shard, request, deadline).await,
                 (None, ForwardingMode::Proxy) => {
-                    self.check_can_serve(&target).map_err(RequestError::NotApplied)?;
+                    self.check_has_map_and_not_stopping(&target).map_err(RequestError::NotApplied)?;
                     let node = self.pick_forward_node(&target, told, tries);
                     self.serve_via_node(&target, node, request, deadline).await
                 }
@@ -87,7 +87,7 @@ impl RequestRouter {
                 Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_read_only() => None,
                 Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::DiskFull { node })))
                     if Instant::now() + RETRY_BACKOFF_MAX < deadline
-                        && self.expects_handover(&target, node, &mut full) =>
+                        && self.should_await_disk_full_handoff(&target, node, &mut full) =>
                 {
                     None
                 }
@@ -111,7 +111,12 @@ impl RequestRouter {
     }
 
     /// Records that the disk of `leader` is full. Returns whether another node may soon take the write.
-    fn expects_handover(&self, target: &RouteTarget, leader: NodeId, full: &mut DiskFullLeaders) -> bool {
+    fn should_await_disk_full_handoff(
+        &self,
+        target: &ResolvedShardAndLocalReplica,
+        leader: NodeId,
+        full: &mut DiskFullLeaders,
+    ) -> bool {
         let Some(record) = target.shard.and_then(|shard| target.table.shard_record(shard)) else {
             return false;
         };
@@ -138,18 +143,18 @@ impl RequestRouter {
         error
     }
 
-    pub(crate) fn resolve_target(&self, destination: ShardDestination) -> RouteTarget {
+    pub(crate) fn resolve_target(&self, destination: ShardDestination) -> ResolvedShardAndLocalReplica {
         let table = self.ctx.routing_table();
         let shard = match destination {
             ShardDestination::OwnerOf(slot) => table.shard_for_slot(slot),
             ShardDestination::Shard(shard) => Some(shard),
         };
         let local_replica = shard.and_then(|shard| self.replicas.get(shard));
-        RouteTarget { table, shard, local_replica }
+        ResolvedShardAndLocalReplica { table, shard, local_replica }
     }
 
     /// Waits until a retry may take another route.
-    async fn wait_for_route_change(&self, target: &RouteTarget) {
+    async fn wait_for_route_change(&self, target: &ResolvedShardAndLocalReplica) {
         let mut tables = self.ctx.watch_routing_table();
         let led_anew = async {
             match &target.local_replica {
@@ -180,7 +185,7 @@ impl RequestRouter {
     /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
     async fn serve_without_forwarding<R: ShardRequest>(
         &self,
-        target: &RouteTarget,
+        target: &ResolvedShardAndLocalReplica,
         request: &R,
         route: ForwardingMode,
         deadline: Instant,
@@ -195,18 +200,18 @@ impl RequestRouter {
                 }
             }
             Some(_) => {}
-            None => self.check_can_serve(target)?,
+            None => self.check_has_map_and_not_stopping(target)?,
         }
         let redirect = self.redirect_target(target).map(RequestError::Redirect);
         Err(redirect.map_or(ServeAttemptError::Retry(None), ServeAttemptError::Failed))
     }
 
     /// Returns where to redirect a request. An unreachable leader may be dead, so it is not named.
-    pub(crate) fn redirect_target(&self, target: &RouteTarget) -> Option<Redirect> {
+    pub(crate) fn redirect_target(&self, target: &ResolvedShardAndLocalReplica) -> Option<Redirect> {
         let shard = target.shard?;
         let (nodes, is_leader) = match &target.local_replica {
             Some(here) => (vec![here.leadership().leader?.node()], true),
-            None => (self.ctx.other_nodes(&target.table.cluster_map().replicas(shard)), false),
+            None => (self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(shard)), false),
         };
         nodes.into_iter().find_map(|node| {
             let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected)?;
@@ -217,7 +222,7 @@ impl RequestRouter {
     /// Goes to `node`, for a shard without a replica here.
     async fn serve_via_node<R: ShardRequest>(
         &self,
-        target: &RouteTarget,
+        target: &ResolvedShardAndLocalReplica,
         node: Option<NodeId>,
         request: &R,
         deadline: Instant,
@@ -230,8 +235,13 @@ impl RequestRouter {
     }
 
     /// Picks a node for a shard without a local replica: the hinted leader, or else each in turn.
-    fn pick_forward_node(&self, target: &RouteTarget, told: Option<NodeId>, tries: usize) -> Option<NodeId> {
-        let nodes = self.ctx.other_nodes(&target.table.cluster_map().replicas(target.shard?));
+    fn pick_forward_node(
+        &self,
+        target: &ResolvedShardAndLocalReplica,
+        told: Option<NodeId>,
+        tries: usize,
+    ) -> Option<NodeId> {
+        let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(target.shard?));
         let told = told.filter(|node| nodes.contains(node));
         told.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())
     }
@@ -277,7 +287,10 @@ impl RequestRouter {
     }
 
     /// Refuses a request that no retry can help: the node is stopping, or has no map.
-    pub(crate) fn check_can_serve(&self, target: &RouteTarget) -> Result<(), RequestRefusal> {
+    pub(crate) fn check_has_map_and_not_stopping(
+        &self,
+        target: &ResolvedShardAndLocalReplica,
+    ) -> Result<(), RequestRefusal> {
         match target.shard {
             Some(_) if !self.ctx.tasks.is_stopping() => Ok(()),
             None if self.replicas.get(ShardId::META).is_some() => Ok(()),
@@ -290,7 +303,7 @@ impl RequestRouter {
         RequestRefusal::Halted { shard: shard.group().shard, node: self.ctx.node_id(), why }
     }
 
-    fn deadline_refusal(&self, target: &RouteTarget, started: Instant) -> RequestRefusal {
+    fn deadline_refusal(&self, target: &ResolvedShardAndLocalReplica, started: Instant) -> RequestRefusal {
         if self.ctx.tasks.is_stopping() {
             return RequestRefusal::Stopping { node: self.ctx.node_id() };
         }

@@ -9,7 +9,7 @@ use steadfast_codec::types::{
     Key, LeaderTerm, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs, Value,
 };
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
@@ -17,11 +17,11 @@ use steadfast_state::values::zset::SortedSet;
 
 use super::forward::{decode_response, encode_request, encode_response};
 use super::incoming::ForwardedRequest;
-use super::read::{ClusterMapVersionRequest, ReadRequest, ScanRequest};
+use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, KeyScanRequest, ListedKey, ReadConsistency,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency,
     RequestRefusal, ResponseHeader, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueOrType, ValueType,
 };
 
@@ -40,10 +40,10 @@ fn read_request<Q>(query: Q) -> ReadRequest<Q> {
     ReadRequest { query, consistency: ReadConsistency::Linearizable }
 }
 
-fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ScanRequest {
+fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ShardKeyScanRequest {
     let (from, prefix) = (Bytes::from_static(b"a"), Bytes::new());
-    let scan = KeyScanRequest { from, prefix, keys_max, bytes_max: 5, with_values: true };
-    ScanRequest { shard: ShardId(3), scan, consistency }
+    let scan = KeyScanRangeAndLimits { from, prefix, keys_max, bytes_max: 5, with_values: true };
+    ShardKeyScanRequest { shard: ShardId(3), scan, consistency }
 }
 
 fn slot_ownership_request() -> ShardAdminCommandRequest {
@@ -131,7 +131,10 @@ fn forwarded_response_encoding_is_stable() {
         hex("01 01 H 01 01 00000001 76 0000000000000003 00")
     );
     assert_eq!(
-        check_response_round_trip(&read_request(Vec::<RedisCall>::new()), &ok_response(STALE, vec![CallReply::Nil])),
+        check_response_round_trip(
+            &read_request(Vec::<RedisOpcodeAndArgs>::new()),
+            &ok_response(STALE, vec![RedisReply::Nil])
+        ),
         hex("01 09 H 02 0000000000000003 01 00000001 00")
     );
     let put = WriteRequest::from(KeyCommand::Put { key: sample_key(), value: sample_value(), ttl: None });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
 use steadfast_state::entry::call::ScriptTimeLimit;
-use steadfast_state::entry::reply::{CommandReply, CommandResult, WriteResult};
+use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::{LogCommand, codec};
 use steadfast_state::failure::FailureKind;
@@ -51,10 +51,10 @@ impl ShardRequest for WriteRequest {
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         if self.has_scripts() {
-            return Box::pin(router.write_scripts(shard, self, deadline)).await;
+            return Box::pin(router.propose_write_with_scripts(shard, self, deadline)).await;
         }
         let response = router.write(shard, self.clone(), deadline).await?;
-        shard.record_logged_reads(self, &response.body);
+        shard.count_reads_in_write_batch(self, &response.body);
         Ok(response)
     }
 
@@ -118,9 +118,9 @@ impl ShardRequest for ShardAdminCommandRequest {
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         match router.propose(shard, self.command.clone(), deadline).await?.reply.result {
-            CommandResult::Owned { epoch } => Ok((epoch, false)),
-            CommandResult::Meta { version, changed } => Ok((version, changed)),
-            CommandResult::Write(_) | CommandResult::WrongShard { .. } | CommandResult::OverLimit(_) => {
+            LogCommandResult::Owned { epoch } => Ok((epoch, false)),
+            LogCommandResult::Meta { version, changed } => Ok((version, changed)),
+            LogCommandResult::Write(_) | LogCommandResult::WrongShard { .. } | LogCommandResult::OverLimit(_) => {
                 unreachable!("only a write has these results")
             }
         }
@@ -150,7 +150,7 @@ impl ShardRequest for ShardAdminCommandRequest {
 
 impl RequestRouter {
     /// Gives scripts a brief run, and the full time only once they are known to end.
-    async fn write_scripts(
+    async fn propose_write_with_scripts(
         &self,
         shard: &Shard,
         request: &WriteRequest,
@@ -158,11 +158,11 @@ impl RequestRouter {
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let brief = request.clone().with_script_time(ScriptTimeLimit::Brief);
         let response = self.write(shard, brief, deadline).await?;
-        if !response.body.outputs().next().is_some_and(|it| it.failed_with(FailureKind::Slow)) {
-            shard.record_logged_reads(request, &response.body);
+        if !response.body.call_replies().next().is_some_and(|it| it.failed_with(FailureKind::Slow)) {
+            shard.count_reads_in_write_batch(request, &response.body);
             return Ok(response);
         }
-        let tried = shard.dry_run_scripts(request, deadline).await;
+        let tried = shard.dry_run_to_find_slow_scripts(request, deadline).await;
         let script_time = tried.ok_or_else(|| overloaded_error(InflightLimitKind::Proposals))?;
         self.write(shard, request.clone().with_script_time(script_time), deadline).await
     }
@@ -174,17 +174,17 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let started = Instant::now();
-        let AppliedProposal { reply: CommandReply { result, applied, log_time }, term, proposed_at } =
+        let AppliedProposal { reply: LogCommandReply { result, applied, log_time }, term, proposed_at } =
             self.propose(shard, LogCommand::Write(request), deadline).await?;
         let body = match result {
-            CommandResult::Write(result) => result,
-            CommandResult::WrongShard { .. } => return Err(ServeAttemptError::Retry(None)),
-            CommandResult::OverLimit(violation) => return Err(RequestRefusal::OverLimit(violation).into()),
-            CommandResult::Owned { .. } | CommandResult::Meta { .. } => {
+            LogCommandResult::Write(result) => result,
+            LogCommandResult::WrongShard { .. } => return Err(ServeAttemptError::Retry(None)),
+            LogCommandResult::OverLimit(violation) => return Err(RequestRefusal::OverLimit(violation).into()),
+            LogCommandResult::Owned { .. } | LogCommandResult::Meta { .. } => {
                 unreachable!("no write has these results")
             }
         };
-        let (node, map_epoch) = (self.ctx.node_id(), shard.content().state.epoch());
+        let (node, map_epoch) = (self.ctx.node_id(), shard.read_applied_state().state.epoch());
         let (shard, leader) = (shard.group().shard, Some(node));
         let header = ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch };
         let stages = Some(WriteTimings { queue: proposed_at - started, commit: proposed_at.elapsed() });
@@ -219,8 +219,8 @@ impl RequestRouter {
     /// Decides whether a command may be proposed at all.
     async fn admit_write(&self, shard: &Shard, command: &LogCommand) -> Result<WalReservation, RequestRefusal> {
         let node = self.ctx.node_id();
-        self.replicas.admit_growth(shard, command).await?;
-        let bytes = codec::command_bytes(command) as u64;
+        self.replicas.check_write_fits_in_memory(shard, command).await?;
+        let bytes = codec::command_encoded_len(command) as u64;
         self.ctx.directory.wal().reserve_for_proposal(bytes).map_err(|full| match full {
             WalFullError::Log => RequestRefusal::LogFull { node },
             WalFullError::Disk => {

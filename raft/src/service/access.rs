@@ -43,7 +43,7 @@ impl Node {
     }
 
     /// Returns what its caller may do now. `None`: everything.
-    pub fn caller_rights(&self) -> Result<Option<UserRights>, AccessDenied> {
+    pub fn caller_rights_if_restricted(&self) -> Result<Option<UserRights>, AccessDenied> {
         let Some(caller) = &self.caller else { return Ok(None) };
         let table = self.inner.ctx.routing_table();
         let users = table.cluster_map().users();
@@ -57,7 +57,7 @@ impl Node {
         &self,
         check: impl FnOnce(&UserRights) -> Result<T, AccessDenied>,
     ) -> Result<Option<T>, AccessDenied> {
-        let checked = self.caller_rights().and_then(|rights| rights.as_ref().map(check).transpose());
+        let checked = self.caller_rights_if_restricted().and_then(|rights| rights.as_ref().map(check).transpose());
         checked.inspect_err(|denied| self.report_denied(denied))
     }
 

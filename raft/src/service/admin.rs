@@ -2,12 +2,12 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
-use steadfast_state::entry::membership::ClusterMapDecision;
+use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
 use super::Node;
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, map_request_error};
+use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, to_membership_change_error};
 use crate::cluster::membership::progress::MembershipOperationProgress;
 use crate::cluster::placement::plan;
 use crate::cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
@@ -54,10 +54,10 @@ impl Node {
                 return Err(MembershipChangeError::Unsafe(plan));
             }
             let history_max = limits::OPERATIONS_KEPT_MAX;
-            let decision = ClusterMapDecision::Begin { request, requested_by: by.to_owned(), history_max };
+            let decision = MembershipOperationStep::Begin { request, requested_by: by.to_owned(), history_max };
             let command = MetaCommand::Decide { at: plan.map_version, decision: Box::new(decision) };
             let begun = self.inner.router.change_map(command, deadline).await;
-            let (version, changed) = begun.map_err(|error| map_request_error(&error))?;
+            let (version, changed) = begun.map_err(|error| to_membership_change_error(&error))?;
             if changed {
                 return self.operation_progress(MembershipOperationId(version.0)).ok_or_else(|| {
                     MembershipChangeError::Unknown(format!("operation {version} has probably started"))
@@ -110,7 +110,7 @@ impl Node {
     /// Snapshots the local replica and compacts its log. Returns the last entry covered.
     pub async fn take_snapshot(&self, shard: ShardId, deadline: Instant) -> Result<LogPosition, SnapshotRequestError> {
         let replica = self.inner.replicas.get(shard).ok_or(SnapshotRequestError::NoReplica { shard })?;
-        if replica.content().position.is_none() {
+        if replica.read_applied_state().position.is_none() {
             return Err(SnapshotRequestError::NothingApplied { shard });
         }
         let mut asked = replica.request_snapshot().ok_or(SnapshotRequestError::Overloaded { shard })?;
@@ -124,8 +124,8 @@ impl Node {
     }
 
     pub async fn state_hash(&self, shard: ShardId) -> Option<ReplicaStateHash> {
-        let content = self.inner.replicas.get(shard)?.content().clone();
-        let thread = self.inner.ctx.io.snapshots.blocking_thread();
+        let content = self.inner.replicas.get(shard)?.read_applied_state().clone();
+        let thread = self.inner.ctx.io.snapshots.io_thread_mode();
         let hashed = thread.run(move || {
             let applied = content.position;
             Ok::<_, std::io::Error>(ReplicaStateHash { shard, applied, hash: content.state.content_hash() })

@@ -11,7 +11,7 @@ use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
@@ -45,7 +45,7 @@ pub enum DeletePrefixError {
 
 impl Node {
     /// Parses and validates a call from an operation's name and arguments.
-    pub fn parse_call(&self, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+    pub fn parse_call(&self, name: &[u8], args: Vec<Bytes>) -> Result<RedisOpcodeAndArgs, Failure> {
         let unknown = || {
             let name = name.escape_ascii();
             Failure::from(format!("unknown command '{name}'"))
@@ -55,11 +55,11 @@ impl Node {
     }
 
     /// Validates a call from an operation's number and arguments.
-    pub fn validate_call(&self, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        let call = RedisCall { operation, args };
+    pub fn validate_call(&self, operation: u16, args: Vec<Bytes>) -> Result<RedisOpcodeAndArgs, Failure> {
+        let call = RedisOpcodeAndArgs { operation, args };
         let spec = commands::validate_call(&call, self.cluster_release())?;
         // Before it is measured: a script may be much longer than its name.
-        let call = self.fcall_to_script(spec, self.inner.scripts.resolve_script(call))?;
+        let call = self.fcall_to_script(spec, self.inner.scripts.cache_eval_or_expand_evalsha(call))?;
         let (bytes, bytes_max) = (call.encoded_bytes(), limits::TRANSACTION_BYTES_MAX);
         if bytes_max < bytes {
             let why = format!("the command has {bytes} bytes; one has at most {bytes_max}");
@@ -71,20 +71,20 @@ impl Node {
         let is_apart = call.keys().skip(1).any(|key| Slot::for_key_bytes(key) != first);
         if (is_apart || spec.keys.has_sort_options) && !self.allows_cross_slot() {
             if spec.keys.has_sort_options {
-                sort::check_patterns(&call.args, first)?;
+                sort::check_patterns_stay_in_slot(&call.args, first)?;
             }
             if is_apart {
                 return Err(CROSSSLOT);
             }
         }
-        Ok(sort::to_read_only(call))
+        Ok(sort::to_sort_ro_unless_store(call))
     }
 
     /// Whether one shard has all keys, so that any can change atomically. False for clients that
     /// route by slot themselves.
     pub fn allows_cross_slot(&self) -> bool {
         self.forwarding == ForwardingMode::Proxy
-            && self.inner.replicas.data_shards().is_ok_and(|shards| shards.len() == 1)
+            && self.inner.replicas.all_data_shard_ids_in_cluster().is_ok_and(|shards| shards.len() == 1)
     }
 
     /// Returns which shard should own each slot, as of now. None does while the map is not known.
@@ -97,26 +97,26 @@ impl Node {
     /// and as many run as fit into one response, at least one.
     pub async fn run_calls(
         &self,
-        calls: &mut Vec<RedisCall>,
+        calls: &mut Vec<RedisOpcodeAndArgs>,
         consistency: ReadConsistency,
         deadline: Instant,
-    ) -> Result<ShardResponse<Vec<CallReply>>, RequestError> {
-        if calls.iter().any(RedisCall::is_write) {
+    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
+        if calls.iter().any(RedisOpcodeAndArgs::is_write) {
             let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
             let response = self.write(&mut batch, deadline).await;
             calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
-            return Ok(response?.map(|it| it.into_outputs().expect("it has no conditions")));
+            return Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")));
         }
-        self.inner.router.wait_for_command_support(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         self.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
         let read = ReadRequest { query: std::mem::take(calls), consistency };
-        let response = self.inner.router.serve(&read, self.forwarding, deadline).await;
+        let response = self.inner.router.route_and_serve_with_retries(&read, self.forwarding, deadline).await;
         *calls = read.query;
         response
     }
 
     /// Reads a key linearizably, and returns the condition that it stays as it is.
-    pub async fn watch_key(&self, key: Key, deadline: Instant) -> Result<Condition, RequestError> {
+    pub async fn read_unchanged_condition(&self, key: Key, deadline: Instant) -> Result<Condition, RequestError> {
         let read = self.get(key.clone(), ReadConsistency::Linearizable, deadline).await?;
         let revision = read.body.map_or(Revision(0), |found| found.revision);
         let since = Some(read.header.applied);
@@ -128,16 +128,16 @@ impl Node {
     pub async fn exec_transaction(
         &self,
         watched: Vec<Condition>,
-        calls: Vec<RedisCall>,
+        calls: Vec<RedisOpcodeAndArgs>,
         deadline: Instant,
-    ) -> Result<Option<Vec<CallReply>>, RequestError> {
+    ) -> Result<Option<Vec<RedisReply>>, RequestError> {
         let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
         let mut batch = WriteRequest::batch(watched, calls, options);
-        Ok(self.write(&mut batch, deadline).await?.body.into_outputs())
+        Ok(self.write(&mut batch, deadline).await?.body.into_call_replies())
     }
 
     /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
-    pub fn limits_abort_transactions(&self) -> bool {
+    pub fn exceeding_limit_aborts_txn(&self) -> bool {
         ReleaseVersion::V0_3 <= self.cluster_release()
     }
 
@@ -149,8 +149,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<DeletePrefixResult, DeletePrefixError> {
         let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
-        self.inner.router.wait_for_command_support(deadline).await.map_err(refuse)?;
-        let mut shards = self.shards_in_scope().map_err(refuse)?;
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
+        let mut shards = self.all_or_locally_led_shards().map_err(refuse)?;
         let mut sum = DeletePrefixResult { deleted: 0, complete: true };
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
@@ -213,9 +213,9 @@ impl Node {
             vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
         };
         let output = self.run_on_shard(shard, &DELPREFIX, args, deadline).await?;
-        let CallReply::List(list) = &output else { unreachable!("it answers with a list") };
+        let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
         match list[..] {
-            [CallReply::Integer(deleted), CallReply::Integer(more)] => {
+            [RedisReply::Integer(deleted), RedisReply::Integer(more)] => {
                 Ok((u64::try_from(deleted).unwrap_or(0), more != 0))
             }
             _ => unreachable!("it answers with two numbers"),
@@ -224,28 +224,28 @@ impl Node {
 
     /// Counts the keys of all shards, those that have expired and are still to be removed included.
     pub async fn count_keys(&self, deadline: Instant) -> Result<u64, RequestError> {
-        self.inner.router.wait_for_command_support(deadline).await.map_err(RequestError::NotApplied)?;
-        let shards = self.shards_in_scope().map_err(RequestError::NotApplied)?;
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(&DBSIZE)?;
         let counts = shards.into_iter().map(|it| self.run_on_shard(it, &DBSIZE, Vec::new(), deadline));
         let counts = try_join_all(counts).await?;
-        let count = |output: &CallReply| {
-            let CallReply::Integer(count) = output else { unreachable!("it answers with a number") };
+        let count = |output: &RedisReply| {
+            let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
             u64::try_from(*count).unwrap_or(0)
         };
         Ok(counts.iter().map(count).sum())
     }
 
     pub async fn random_key(&self, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
-        self.inner.router.wait_for_command_support(deadline).await.map_err(RequestError::NotApplied)?;
-        let mut shards = self.shards_in_scope().map_err(RequestError::NotApplied)?;
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        let mut shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(&RANDOMKEY)?;
         while !shards.is_empty() {
             let number = runtime::task_rng().random::<u64>();
             let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
             let args = vec![number.cast_signed().to_string().into()];
             let shard = shards.swap_remove(at);
-            if let CallReply::Bytes(key) = self.run_on_shard(shard, &RANDOMKEY, args, deadline).await? {
+            if let RedisReply::Bytes(key) = self.run_on_shard(shard, &RANDOMKEY, args, deadline).await? {
                 return Ok(Some(key));
             }
         }
@@ -259,13 +259,14 @@ impl Node {
         operation: &commands::CommandSpec,
         args: Vec<Bytes>,
         deadline: Instant,
-    ) -> Result<CallReply, RequestError> {
+    ) -> Result<RedisReply, RequestError> {
         let (operation, _) = commands::CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let calls = [RedisCall { operation, args }];
-        let request = WriteRequest::batch(Vec::new(), calls, self.batch_options());
+        let calls = [RedisOpcodeAndArgs { operation, args }];
+        let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
         let request = KeylessWriteRequest { shard, request };
-        let response = Box::pin(self.inner.router.serve(&request, self.forwarding, deadline)).await?;
-        let answered = response.body.into_outputs().and_then(|mut outputs| outputs.pop());
+        let response =
+            Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await?;
+        let answered = response.body.into_call_replies().and_then(|mut outputs| outputs.pop());
         Ok(answered.expect("one call has one answer"))
     }
 }

@@ -95,7 +95,7 @@ impl Node {
         let mut covered = BytesMut::new();
         self.cluster_id().unwrap_or_default().put(&mut covered);
         covered.put_list16(walk.shards.iter());
-        let all_shards = self.inner.replicas.data_shards().map_err(RequestError::NotApplied)?;
+        let all_shards = self.inner.replicas.all_data_shard_ids_in_cluster().map_err(RequestError::NotApplied)?;
         let numbering = ScanCursorCodec { all_shards, seed: xxh3_64(&covered) };
         if cursor != 0 {
             Box::pin(self.seek_to_cursor(&mut walk, &numbering, cursor)).await?;
@@ -103,7 +103,7 @@ impl Node {
         let keys = walk.next_keys(count).await?;
         let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
         let next = numbering.cursor_for(shard, key);
-        self.inner.cursors.lock_cache().issue(next, key);
+        self.inner.cursors.lock_cache().remember_resume_key(next, key);
         Ok((keys, next))
     }
 
@@ -184,7 +184,7 @@ impl ScanCursors {
 
 impl ScanCursorCache {
     /// Records that a scan was given a cursor.
-    fn issue(&mut self, cursor: u64, key: &[u8]) {
+    fn remember_resume_key(&mut self, cursor: u64, key: &[u8]) {
         let known = self.remove(cursor);
         let holders = known.as_ref().map_or(0, |it| it.holders).saturating_add(1);
         // Should two keys share a cursor, the lesser repeats keys where the greater would skip them.
@@ -260,12 +260,12 @@ mod tests {
     fn held_cursor_is_not_evicted_by_other_scans() {
         let (mut cache, long) = (ScanCursorCache::default(), [b'k'; limits::KEY_BYTES_MAX]);
         // Two scans are at the same key, and one goes on.
-        cache.issue(0, b"paused");
-        cache.issue(0, b"paused");
+        cache.remember_resume_key(0, b"paused");
+        cache.remember_resume_key(0, b"paused");
         let pages = (2 * CACHE_BYTES_MAX / long.len()) as u64;
         for cursor in 0..pages {
             assert!(cache.redeem(cursor).is_some());
-            cache.issue(cursor + 1, &long);
+            cache.remember_resume_key(cursor + 1, &long);
             assert!(cache.bytes <= CACHE_BYTES_MAX);
         }
         assert_eq!(cache.redeem(1), None);

@@ -26,7 +26,7 @@ pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks 
             map.upgrade().is_some_and(|inner| inner.ctx.routing_table().cluster_map().has_left(node))
         }),
         is_newer_than_map: Arc::new(move |node| {
-            old.upgrade().is_some_and(|inner| inner.membership.is_newer_than_map(node))
+            old.upgrade().is_some_and(|inner| inner.membership.is_node_id_beyond_known_map(node))
         }),
         accept: Arc::new(move |presented| {
             if let Some(inner) = newest.upgrade() {
@@ -44,7 +44,7 @@ pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks 
         }),
         on_peer_lost: Arc::new(move |node| {
             if let Some(inner) = lost.upgrade() {
-                inner.leaders.on_peer_lost(node);
+                inner.leaders.notify_shards_of_lost_leader(node);
             }
         }),
         handle: Arc::new(move |incoming| {
@@ -88,19 +88,21 @@ impl NodeInner {
             PeerRequestKind::Transfer => Box::pin(async move { self.leaders.handle_transfer(group, body).await }),
             PeerRequestKind::Claim => Box::pin(async move { Ok(self.bootstrap.handle_claim(body).await?.encode()) }),
             PeerRequestKind::Release => {
-                Box::pin(async move { Ok(self.bootstrap.handle_release(body).await?.encode()) })
+                Box::pin(async move { Ok(self.bootstrap.handle_unclaim_request(body).await?.encode()) })
             }
             PeerRequestKind::InitializeGroup => {
-                Box::pin(async move { Ok(self.bootstrap.handle_initialize(body).await?.encode()) })
+                Box::pin(async move { Ok(self.bootstrap.handle_init_meta_shard(body).await?.encode()) })
             }
-            PeerRequestKind::Confirm => Box::pin(async move { Ok(self.router.handle_confirm(body)?) }),
-            PeerRequestKind::Need => Box::pin(async move { self.membership.handle_require_release(body).await }),
-            PeerRequestKind::Publish => Box::pin(ready(self.channels.handle_publish(body))),
+            PeerRequestKind::Confirm => Box::pin(async move { Ok(self.router.handle_leadership_confirm_rpc(body)?) }),
+            PeerRequestKind::Need => Box::pin(async move { self.membership.handle_pin_min_release(body).await }),
+            PeerRequestKind::Publish => Box::pin(ready(self.channels.deliver_relayed_messages(body))),
             PeerRequestKind::Listeners => Box::pin(ready(self.channels.handle_pubsub_query(body))),
             PeerRequestKind::History => {
-                Box::pin(async move { self.feed.handle_history(self.replica_or_refuse(group)?, body).await })
+                Box::pin(
+                    async move { self.feed.serve_shard_events_request(self.replica_or_refuse(group)?, body).await },
+                )
             }
-            PeerRequestKind::NotifyFlags => Box::pin(async move { self.channels.handle_notify_flags(body).await }),
+            PeerRequestKind::NotifyFlags => Box::pin(async move { self.channels.adopt_peer_notify_flags(body).await }),
             PeerRequestKind::Room => Box::pin(ready(self.replicas.handle_memory_budget(from, group, body))),
             PeerRequestKind::Cursor => Box::pin(ready(self.cursors.handle_cursor_lookup(body))),
             PeerRequestKind::View => Box::pin(async move { self.views.handle_view_request(group, body).await }),
@@ -117,7 +119,7 @@ impl NodeInner {
         let admit = |bytes| {
             let full =
                 |full| PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("no room for entries: {full}"));
-            wal.reserve_for_append(bytes).map_err(full)
+            wal.reserve_for_follower_append(bytes).map_err(full)
         };
         let (shard, came) = (self.replica_or_refuse(group)?, Instant::now());
         network::handle_append_entries(shard.raft(), body, admit, || shard.record_leader_contact(came)).await

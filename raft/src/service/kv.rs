@@ -5,9 +5,9 @@ use std::borrow::BorrowMut;
 use rand::RngExt as _;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ReleaseVersion, ShardId};
-use steadfast_state::entry::call::{CallReply, ScriptPublishedMessage};
+use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{BatchExecutionContext, Predicate, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, Predicate, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
@@ -28,7 +28,10 @@ impl Node {
         deadline: Instant,
     ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
         self.authorize(|rights| rights.check_access(&CommandPermission::GET, [key.as_bytes()]))?;
-        self.inner.router.serve(&ReadRequest { query: key, consistency }, self.forwarding, deadline).await
+        self.inner
+            .router
+            .route_and_serve_with_retries(&ReadRequest { query: key, consistency }, self.forwarding, deadline)
+            .await
     }
 
     /// Runs a request, which may be lent, on the shard of its keys. Of a batch's options, the caller sets only
@@ -44,15 +47,15 @@ impl Node {
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         let request: &mut WriteRequest = request.borrow_mut();
         if request.batch_options().is_some() {
-            self.inner.router.wait_for_command_support(deadline).await.map_err(RequestError::NotApplied)?;
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         }
         let script_rights = self.authorize(|rights| {
             rights.check_request(request)?;
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
-        if let WriteAtomicityMode::Batch(options) = &mut request.mode {
+        if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
-            *options = BatchExecutionContext { is_transaction, script_rights, ..self.batch_options() };
+            *options = BatchExecutionContext { is_transaction, script_rights, ..self.new_batch_context() };
             // The log would not have these, and a leader must not run scripts by other rules than it logs.
             if options.release < ReleaseVersion::V0_3 {
                 options.is_transaction = false;
@@ -63,14 +66,14 @@ impl Node {
                 }
             }
         }
-        let mut response = self.inner.router.serve(&*request, self.forwarding, deadline).await?;
+        let mut response = self.inner.router.route_and_serve_with_retries(&*request, self.forwarding, deadline).await?;
         if request.has_scripts() {
-            Box::pin(self.handle_script_effects(&mut response.body)).await;
+            Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
         Ok(response)
     }
 
-    pub(super) fn batch_options(&self) -> BatchExecutionContext {
+    pub(super) fn new_batch_context(&self) -> BatchExecutionContext {
         BatchExecutionContext {
             release: self.cluster_release(),
             output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
@@ -86,25 +89,25 @@ impl Node {
     }
 
     /// Reports what scripts were denied, publishes their messages, and removes those from their replies.
-    async fn handle_script_effects(&self, result: &mut WriteResult) {
+    async fn publish_script_messages(&self, result: &mut WriteResult) {
         let WriteResult::Executed { results, .. } = result else { return };
         for result in results {
             let KeyCommandResult::Output(output) = result else { continue };
             if output.failed_with(FailureKind::NoPermission) {
                 self.report_denied(&AccessDenied::Key("EVAL"));
             }
-            let CallReply::WithMessages(reply, messages) = output else { continue };
+            let RedisReply::WithMessages(reply, messages) = output else { continue };
             for ScriptPublishedMessage { is_sharded, channel, payload } in messages {
                 let to = if *is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
                 self.publish(to, channel, payload).await.expect("its name was checked");
             }
-            *output = std::mem::replace(reply, CallReply::Nil);
+            *output = std::mem::replace(reply, RedisReply::Nil);
         }
     }
 
     /// Returns the shards for a request about all keys: all, or without forwarding those led here.
-    pub(super) fn shards_in_scope(&self) -> Result<Vec<ShardId>, RequestRefusal> {
-        let mut shards = self.inner.replicas.data_shards()?;
+    pub(super) fn all_or_locally_led_shards(&self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         if self.forwarding != ForwardingMode::Proxy {
             let led = |shard: Shard| shard.leadership().leader == Some(shard.replica_id());
             shards.retain(|shard| self.inner.replicas.get(*shard).is_some_and(led));

@@ -17,7 +17,7 @@ use super::views::CollectionViewStore;
 use super::watch::ChangeFeed;
 use super::{Node, NodeInner, dispatch, settings};
 use crate::cluster::bootstrap::ClusterBootstrapper;
-use crate::cluster::membership::{MembershipManager, peers};
+use crate::cluster::membership::{LocalMembershipReconciler, peers};
 use crate::cluster::status::{StatusMonitor, alerts};
 use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
@@ -26,7 +26,7 @@ use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::{LocalReplicas, LogOwnerReplicaByGroup};
 use crate::node::{NodeConfig, NodeIo, NodeStartError};
 use crate::routing::{RequestRouter, confirm};
-use crate::sys::disk::is_transient;
+use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::sys::runtime::{self, Task};
 use crate::transport::PeerTransport;
 use crate::transport::refusal::ConnectionRefusalCode;
@@ -73,7 +73,7 @@ impl Node {
         inner.ctx.set_transport(transport);
         inner.spawn_tasks();
         if inner.ctx.directory.member().is_some() {
-            inner.membership.join_cluster().await.map_err(NodeStartError)?;
+            inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
         }
         Ok(Self { inner, forwarding: ForwardingMode::default(), caller: None })
     }
@@ -86,7 +86,7 @@ impl Node {
         self.inner.replicas.wait_for_proposals(deadline).await;
         // Forwarded requests are answered or refused while the replicas are still open.
         self.inner.ctx.transport().drain_inbound(deadline).await;
-        if timeout(HALT_TIMEOUT, self.halt()).await.is_err() {
+        if timeout(HALT_TIMEOUT, self.stop_without_handover()).await.is_err() {
             tracing::warn!("the disk is not responding; its pending writes were never acknowledged");
         }
     }
@@ -103,7 +103,7 @@ impl Node {
     }
 
     /// Stops at once without a handover. Waits for queued disk writes, however long they take.
-    pub async fn halt(&self) {
+    pub async fn stop_without_handover(&self) {
         self.inner.ctx.tasks.set_stopping();
         self.inner.ctx.tasks.abort_all();
         self.inner.replicas.stop_all().await;
@@ -139,7 +139,7 @@ impl Node {
 
     /// Whether the node has learnt that it was removed from the cluster, which is no error.
     pub fn is_removed(&self) -> bool {
-        self.inner.ctx.tasks.is_removed()
+        self.inner.ctx.tasks.is_node_removed_from_cluster()
     }
 }
 
@@ -149,7 +149,7 @@ async fn open_data_files(
     seams: &NodeIo,
 ) -> Result<(DataDirectory, LogOwnerReplicaByGroup, WalWriter), NodeStartError> {
     let random = Xoshiro256PlusPlus::seed_from_u64(runtime::task_rng().random());
-    let (config, seams, thread) = (config.clone(), seams.clone(), seams.disk.blocking_thread());
+    let (config, seams, thread) = (config.clone(), seams.clone(), seams.disk.io_thread_mode());
     let opening = move || {
         let (directory, writer) = directory::open_data_directory(&config, &seams, random)?;
         let log_owners = LogOwnerReplicaByGroup::open(&*seams.disk, &config.data);
@@ -167,7 +167,7 @@ impl NodeInner {
         let leaders = Arc::new(LeaderBalancer::new(ctx(), replicas()));
         let router = Arc::new(RequestRouter::new(ctx(), replicas(), Arc::clone(&leaders)));
         let monitor = Arc::new(StatusMonitor::new(ctx(), replicas(), Arc::clone(&leaders)));
-        let membership = Arc::new(MembershipManager::new(
+        let membership = Arc::new(LocalMembershipReconciler::new(
             ctx(),
             replicas(),
             Arc::clone(&leaders),
@@ -201,8 +201,10 @@ impl NodeInner {
             let inner = Arc::downgrade(self);
             let latency = move || disk.simulated_sync_latency().unwrap_or_default();
             WalWriterHandle::Task(runtime::spawn(async move {
-                if let (Err(error), Some(inner)) = (writer.run_task(latency).await, inner.upgrade()) {
-                    inner.ctx.tasks.fail(format!("the log cannot be written: {error}"));
+                if let (Err(error), Some(inner)) =
+                    (writer.run_async_with_simulated_sync(latency).await, inner.upgrade())
+                {
+                    inner.ctx.tasks.signal_fatal_node_error(format!("the log cannot be written: {error}"));
                 }
             }))
         };
@@ -217,27 +219,27 @@ impl NodeInner {
         self.spawn(|inner| alerts::run_alert_logger(Arc::clone(&inner.monitor)));
         self.spawn(|inner| async move { inner.channels.run().await });
         self.spawn(|inner| async move {
-            if let Err(error) = inner.ctx.directory.expire_earlier_leases().await {
-                inner.ctx.tasks.fail(format!("the identity cannot be written: {error}"));
+            if let Err(error) = inner.ctx.directory.wait_out_previous_boot_lease().await {
+                inner.ctx.tasks.signal_fatal_node_error(format!("the identity cannot be written: {error}"));
             }
         });
         self.spawn(|inner| async move {
             let error = inner.ctx.directory.run_peer_history_saver().await;
             let why = format!("the peer state cannot be saved: {error}");
-            inner.ctx.tasks.fail(why);
+            inner.ctx.tasks.signal_fatal_node_error(why);
         });
         self.spawn(|inner| async move {
             let refusal = inner.ctx.transport().wait_for_stop_demand().await;
             if refusal.code == ConnectionRefusalCode::Left {
-                inner.ctx.tasks.set_removed(refusal.text);
+                inner.ctx.tasks.signal_removed_from_cluster(refusal.text);
             } else {
-                inner.ctx.tasks.fail(refusal.text);
+                inner.ctx.tasks.signal_fatal_node_error(refusal.text);
             }
         });
         self.spawn(|inner| async move { inner.maintain_disk_reserve().await });
         self.spawn(|inner| async move { inner.leaders.run_balancer().await });
-        self.spawn(settings::enforce_settings);
-        self.spawn(|inner| async move { inner.replicas.send_heartbeats().await });
+        self.spawn(settings::run_namespace_and_evict_loop);
+        self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
@@ -254,10 +256,10 @@ impl NodeInner {
             }
             match self.grow_disk_reserve(kept_bytes).await {
                 Ok(bytes) => kept_bytes = bytes,
-                Err(error) if is_transient(&error) => {}
+                Err(error) if is_disk_full_or_out_of_fds(&error) => {}
                 Err(error) => {
                     let why = format!("the disk reserve cannot be written: {error}");
-                    return self.ctx.tasks.fail(why);
+                    return self.ctx.tasks.signal_fatal_node_error(why);
                 }
             }
             // A timeout is as good a reason to look again.
@@ -268,7 +270,7 @@ impl NodeInner {
     /// Grows a reserve of `kept_bytes` if the snapshots need more. Returns its size, as far as that is certain.
     async fn grow_disk_reserve(&self, kept_bytes: u64) -> io::Result<u64> {
         let snapshots = Arc::clone(&self.ctx.io.snapshots);
-        let reading = snapshots.blocking_thread().run(move || snapshots.read_scratch_bytes());
+        let reading = snapshots.io_thread_mode().run(move || snapshots.scratch_space_needed_to_read());
         let reading_bytes = reading.await?.unwrap_or(0);
         let needed_bytes = limits::START_RESERVE_BYTES as u64 + reading_bytes;
         if needed_bytes <= kept_bytes {
@@ -293,21 +295,23 @@ impl NodeInner {
             return true;
         }
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
-        let is_here = |shard: &&ShardId| table.cluster_map().replicas(**shard).iter().any(|it| it.node() == me);
+        let is_here = |shard: &&ShardId| {
+            table.cluster_map().current_and_pending_replicas(**shard).iter().any(|it| it.node() == me)
+        };
         let mut assigned = table.cluster_map().shards().keys().filter(is_here);
-        table.is_known() && assigned.all(|shard| self.replicas.get(*shard).is_some())
+        table.has_cluster_map() && assigned.all(|shard| self.replicas.get(*shard).is_some())
     }
 
     /// Fails the node if a task has panicked. It would otherwise look healthy while it never
     /// reconnects or never saves a snapshot.
     fn check_task_panics(&self) {
         self.ctx.tasks.reap_finished();
-        if let Some(why) = self.ctx.transport().task_panic_message() {
-            self.ctx.tasks.fail(format!("a transport task has exited: {why}"));
+        if let Some(why) = self.ctx.transport().dead_background_task_error() {
+            self.ctx.tasks.signal_fatal_node_error(format!("a transport task has exited: {why}"));
         }
         for shard in self.replicas.all() {
             if let Some(why) = shard.task_panic_message() {
-                self.ctx.tasks.fail(format!("a task of {} has exited: {why}", shard.group()));
+                self.ctx.tasks.signal_fatal_node_error(format!("a task of {} has exited: {why}", shard.group()));
             }
         }
     }

@@ -32,7 +32,7 @@ use self::scripts::ScriptCache;
 use self::views::CollectionViewStore;
 use self::watch::ChangeFeed;
 use crate::cluster::bootstrap::ClusterBootstrapper;
-use crate::cluster::membership::MembershipManager;
+use crate::cluster::membership::LocalMembershipReconciler;
 use crate::cluster::status::StatusMonitor;
 use crate::node::NodeTuning;
 use crate::node::api::ForwardingMode;
@@ -40,7 +40,7 @@ use crate::node::context::NodeContext;
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 use crate::routing::RequestRouter;
-use crate::sys::runtime::RuntimeThreads;
+use crate::sys::runtime::RuntimeHandlePool;
 use crate::transport::token::ClusterToken;
 
 /// A running node. Cheap to clone; all clones are one node.
@@ -58,7 +58,7 @@ pub(crate) struct NodeInner {
     pub(crate) leaders: Arc<LeaderBalancer>,
     pub(crate) router: Arc<RequestRouter>,
     pub(crate) monitor: Arc<StatusMonitor>,
-    pub(crate) membership: Arc<MembershipManager>,
+    pub(crate) membership: Arc<LocalMembershipReconciler>,
     pub(crate) bootstrap: ClusterBootstrapper,
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) channels: PubSubBroker,
@@ -88,12 +88,12 @@ impl Node {
         &self.inner.ctx.config.token
     }
 
-    pub fn settings(&self) -> &NodeTuning {
+    pub fn tuning(&self) -> &NodeTuning {
         &self.inner.ctx.config.settings
     }
 
     /// Returns its threads, which connections of clients share.
-    pub fn threads(&self) -> &RuntimeThreads {
+    pub fn threads(&self) -> &RuntimeHandlePool {
         &self.inner.ctx.io.threads
     }
 

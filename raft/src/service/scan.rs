@@ -19,8 +19,8 @@ use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
 use crate::node::api::{FreshnessGuarantee, KeyListPage, ReadConsistency, RequestError, ResponseHeader, ShardResponse};
-use crate::replica::read::scan::{KeyScanRequest, ListedKey, ShardScanPage};
-use crate::routing::read::ScanRequest;
+use crate::replica::read::scan::{KeyScanRangeAndLimits, ListedKey, ShardScanPage};
+use crate::routing::read::ShardKeyScanRequest;
 use crate::service::Node;
 
 impl Node {
@@ -29,7 +29,7 @@ impl Node {
     /// may read, so that no cursor reveals other keys.
     pub async fn list_keys(
         &self,
-        scan: KeyScanRequest,
+        scan: KeyScanRangeAndLimits,
         consistency: ReadConsistency,
         seen: &[ResponseHeader],
         deadline: Instant,
@@ -39,14 +39,14 @@ impl Node {
         let last = prefixes.pop().expect("without a prefix the list is refused");
         prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
         for prefix in prefixes {
-            let part = KeyScanRequest { prefix, ..scan.clone() };
+            let part = KeyScanRangeAndLimits { prefix, ..scan.clone() };
             let mut page = self.fetch_merged_page(part, consistency, seen, deadline).await?;
             page.covered_up_to = page.covered_up_to.or_else(|| page.keys.last().map(|listed| listed.key.clone()));
             if page.covered_up_to.is_some() {
                 return Ok(page);
             }
         }
-        self.fetch_merged_page(KeyScanRequest { prefix: last, ..scan }, consistency, seen, deadline).await
+        self.fetch_merged_page(KeyScanRangeAndLimits { prefix: last, ..scan }, consistency, seen, deadline).await
     }
 
     /// Returns the parts of `prefix` that the caller may list: at least one, ascending and disjoint.
@@ -56,7 +56,7 @@ impl Node {
         prefix: &[u8],
     ) -> Result<Vec<Bytes>, AccessDenied> {
         let granted = self.authorize(|rights| {
-            let parts = rights.narrow_prefix(permission, prefix)?;
+            let parts = rights.permitted_subprefixes(permission, prefix)?;
             Ok(parts.into_iter().map(Bytes::copy_from_slice).collect())
         })?;
         Ok(granted.unwrap_or_else(|| vec![Bytes::copy_from_slice(prefix)]))
@@ -66,30 +66,30 @@ impl Node {
     pub(crate) async fn scan_shard(
         &self,
         shard: ShardId,
-        scan: KeyScanRequest,
+        scan: KeyScanRangeAndLimits,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<ShardScanPage>, RequestError> {
-        let request = ScanRequest { shard, scan, consistency };
-        Box::pin(self.inner.router.serve(&request, self.forwarding, deadline)).await
+        let request = ShardKeyScanRequest { shard, scan, consistency };
+        Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await
     }
 
     async fn fetch_merged_page(
         &self,
-        scan: KeyScanRequest,
+        scan: KeyScanRangeAndLimits,
         consistency: ReadConsistency,
         seen: &[ResponseHeader],
         deadline: Instant,
     ) -> Result<KeyListPage, RequestError> {
-        let shards = self.shards_in_scope().map_err(RequestError::NotApplied)?;
+        let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
         let page_bytes = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
         let share = page_bytes.min(limits::PAGE_BYTES_MAX) / shards.len().max(1);
         let share = share.clamp(1, limits::SCAN_PAGE_BYTES_MAX);
-        let scan = KeyScanRequest { bytes_max: u32::try_from(share).expect("a few MiB"), ..scan };
+        let scan = KeyScanRangeAndLimits { bytes_max: u32::try_from(share).expect("a few MiB"), ..scan };
         let ask = |shard, keys_max| {
             let consistency = at_least_as_new_as(consistency, seen.iter().find(|it| it.shard == shard));
-            self.scan_shard(shard, KeyScanRequest { keys_max, ..scan.clone() }, consistency, deadline)
+            self.scan_shard(shard, KeyScanRangeAndLimits { keys_max, ..scan.clone() }, consistency, deadline)
         };
         let likely = keys_per_shard_estimate(scan.keys_max, shards.len());
         let first = try_join_all(shards.into_iter().map(|shard| ask(shard, likely))).await?;

@@ -12,7 +12,7 @@ use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::args::{subcommand_arity_error, wrong_arity_error};
 use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::Failure;
 
 use crate::service::Node;
@@ -78,7 +78,7 @@ impl ScriptCache {
     }
 
     /// Replaces a known hash by its script, and caches scripts that are sent as text.
-    pub(crate) fn resolve_script(&self, mut call: RedisCall) -> RedisCall {
+    pub(crate) fn cache_eval_or_expand_evalsha(&self, mut call: RedisOpcodeAndArgs) -> RedisOpcodeAndArgs {
         let is_eval = || CommandSpec::by_number(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
         let Some(script) = call.as_script().filter(|_| is_eval()) else { return call };
         if !script.is_hash {
@@ -96,7 +96,7 @@ impl ScriptCache {
 
 impl Node {
     /// Runs `SCRIPT` on this node's script cache.
-    pub fn run_script_command(&self, args: &[Bytes]) -> Result<CallReply, Failure> {
+    pub fn run_script_cache_subcommand(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
         let [what, args @ ..] = args else {
             return Err(wrong_arity_error("SCRIPT"));
         };
@@ -104,11 +104,11 @@ impl Node {
         match (what.to_ascii_uppercase().as_slice(), args) {
             (b"LOAD", [text]) => {
                 steadfast_lua::check_syntax(text)?;
-                Ok(CallReply::Bytes(known.insert_script(text)))
+                Ok(RedisReply::Bytes(known.insert_script(text)))
             }
             (b"EXISTS", hashes @ [_, ..]) => {
-                let exists = |hash: &Bytes| CallReply::Integer(known.get_script(hash).is_some().into());
-                Ok(CallReply::List(hashes.iter().map(exists).collect()))
+                let exists = |hash: &Bytes| RedisReply::Integer(known.get_script(hash).is_some().into());
+                Ok(RedisReply::List(hashes.iter().map(exists).collect()))
             }
             (b"FLUSH", _) => {
                 let how = args.first().map(|how| how.to_ascii_uppercase());
@@ -116,20 +116,24 @@ impl Node {
                     return Err("SCRIPT FLUSH only support SYNC|ASYNC option".into());
                 }
                 *known = ScriptCacheState::default();
-                Ok(CallReply::Done)
+                Ok(RedisReply::Done)
             }
 
             (b"KILL", []) => Err(NOT_BUSY),
             (b"HELP", []) => {
-                let lines = HELP.iter().map(|line| CallReply::Status((*line).into()));
-                Ok(CallReply::List(lines.collect()))
+                let lines = HELP.iter().map(|line| RedisReply::Status((*line).into()));
+                Ok(RedisReply::List(lines.collect()))
             }
             (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => Err(subcommand_arity_error("SCRIPT", what)),
             _ => Err(format!("unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii()).into()),
         }
     }
 
-    pub(crate) fn fcall_to_script(&self, operation: &CommandSpec, mut call: RedisCall) -> Result<RedisCall, Failure> {
+    pub(crate) fn fcall_to_script(
+        &self,
+        operation: &CommandSpec,
+        mut call: RedisOpcodeAndArgs,
+    ) -> Result<RedisOpcodeAndArgs, Failure> {
         if ![FCALL.name, FCALL_RO.name].contains(&operation.name) {
             return Ok(call);
         }

@@ -44,7 +44,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<Result<NamespaceTable, NamespaceError>, RequestError> {
         loop {
-            let table = self.settings_linearizable(deadline).await?;
+            let table = self.routing_table_linearizable(deadline).await?;
             let mut edited = NamespaceTable::clone(table.cluster_map().namespaces());
             if let Err(error) = edit(&mut edited) {
                 return Ok(Err(error));
@@ -52,13 +52,13 @@ impl Node {
             if edited != **table.cluster_map().namespaces() {
                 edited.version += 1;
                 let command = MetaCommand::Namespaces(edited.clone().into());
-                if !self.change_settings(command, deadline).await? {
+                if !self.commit_meta_command_and_wait(command, deadline).await? {
                     continue;
                 }
             }
             // Even if nothing changed: this may repeat a request that failed midway.
             let shards = table.cluster_map().shards().keys().copied().collect();
-            copy_namespaces(&self.inner, &edited, shards, deadline).await?;
+            replicate_namespaces_to_shards(&self.inner, &edited, shards, deadline).await?;
             return Ok(Ok(edited));
         }
     }
@@ -69,13 +69,13 @@ impl Node {
 
     /// Returns whether it changed.
     pub async fn set_eviction_policy(&self, policy: EvictionPolicy, deadline: Instant) -> Result<bool, RequestError> {
-        self.change_settings(MetaCommand::SetEvictionPolicy(policy), deadline).await
+        self.commit_meta_command_and_wait(MetaCommand::SetEvictionPolicy(policy), deadline).await
     }
 
     /// Returns users and roles as this node knows them, or why it knows none yet.
     pub fn users(&self) -> Result<Arc<UserDirectory>, RequestRefusal> {
         let table = self.inner.ctx.routing_table();
-        if table.is_known() {
+        if table.has_cluster_map() {
             Ok(Arc::clone(table.cluster_map().users()))
         } else {
             Err(self.inner.replicas.no_map_refusal())
@@ -84,13 +84,13 @@ impl Node {
 
     /// Returns them with every change that was acknowledged before.
     pub async fn users_linearizable(&self, deadline: Instant) -> Result<Arc<UserDirectory>, RequestError> {
-        Ok(Arc::clone(self.settings_linearizable(deadline).await?.cluster_map().users()))
+        Ok(Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().users()))
     }
 
     /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
-    pub async fn replace_users(&self, edited: UserDirectory, deadline: Instant) -> Result<bool, RequestError> {
+    pub async fn compare_and_set_users(&self, edited: UserDirectory, deadline: Instant) -> Result<bool, RequestError> {
         let next = UserDirectory { version: edited.version + 1, ..edited };
-        self.change_settings(MetaCommand::Users(Arc::new(next)), deadline).await
+        self.commit_meta_command_and_wait(MetaCommand::Users(Arc::new(next)), deadline).await
     }
 
     pub fn libraries(&self) -> Arc<FunctionLibraries> {
@@ -99,13 +99,13 @@ impl Node {
 
     /// Waits until this node knows every change of the libraries that was acknowledged before. Call it before parsing
     /// an `FCALL`, which takes the function's code from here: a node that was paused or cut off may have older code.
-    pub async fn sync_libraries(&self, deadline: Instant) -> Result<(), RequestError> {
-        self.settings_linearizable(deadline).await.map(drop)
+    pub async fn wait_for_latest_libraries(&self, deadline: Instant) -> Result<(), RequestError> {
+        self.routing_table_linearizable(deadline).await.map(drop)
     }
 
     /// Reads a library, off the thread that serves.
     pub async fn parse_library(&self, code: Bytes) -> Result<(String, FunctionLibrary), Failure> {
-        let read = self.inner.ctx.io.snapshots.blocking_thread().run(move || Ok(library::load_library(&code))).await;
+        let read = self.inner.ctx.io.snapshots.io_thread_mode().run(move || Ok(library::load_library(&code))).await;
         read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
     }
 
@@ -116,7 +116,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<Result<(), Failure>, RequestError> {
         loop {
-            let before = Arc::clone(self.settings_linearizable(deadline).await?.cluster_map().libraries());
+            let before = Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().libraries());
             let mut after = FunctionLibraries::clone(&before);
             let edited = edit(&mut after);
             if edited.is_err() || after == *before {
@@ -126,15 +126,19 @@ impl Node {
                 return Ok(Err("all libraries together have 1 MiB at most".into()));
             }
             after.version += 1;
-            if self.change_settings(MetaCommand::Libraries(after.into()), deadline).await? {
+            if self.commit_meta_command_and_wait(MetaCommand::Libraries(after.into()), deadline).await? {
                 return Ok(Ok(()));
             }
         }
     }
 
     /// Returns a map that has every change of settings that was acknowledged before.
-    async fn settings_linearizable(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
-        let version = self.inner.router.serve(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await?;
+    async fn routing_table_linearizable(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
+        let version = self
+            .inner
+            .router
+            .route_and_serve_with_retries(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline)
+            .await?;
         if self.inner.router.wait_for_map(version, deadline).await {
             return Ok(self.inner.ctx.routing_table());
         }
@@ -143,8 +147,12 @@ impl Node {
     }
 
     /// Changes a setting and briefly waits for all nodes to apply it. Returns whether it changed.
-    pub(crate) async fn change_settings(&self, command: MetaCommand, deadline: Instant) -> Result<bool, RequestError> {
-        self.inner.router.wait_for_command_support(deadline).await.map_err(RequestError::NotApplied)?;
+    pub(crate) async fn commit_meta_command_and_wait(
+        &self,
+        command: MetaCommand,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let (_, changed) = self.inner.router.change_map(command, deadline).await?;
         if changed {
             self.wait_for_map_propagation(deadline.min(Instant::now() + PROPAGATION_TIMEOUT)).await;
@@ -159,7 +167,7 @@ impl Node {
         let wanted = position.map(|position| position.index);
         let is_behind = |facts: &NodeReport| {
             let replica = facts.replicas.iter().find(|it| it.group.shard == ShardId::META);
-            facts.is_fresh() && replica.is_some_and(|it| it.applied < wanted)
+            facts.is_recently_received() && replica.is_some_and(|it| it.applied < wanted)
         };
         while self.inner.monitor.node_reports().iter().any(is_behind) && Instant::now() < deadline {
             sleep(REPORT_POLL_INTERVAL).await;
@@ -168,11 +176,11 @@ impl Node {
 }
 
 /// Frees memory where this node is nearly full, and brings lagging shards up to the map's namespaces.
-pub(crate) async fn enforce_settings(inner: Arc<NodeInner>) {
+pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     let mut tables = inner.ctx.watch_routing_table();
     loop {
         let table = inner.ctx.routing_table();
-        catch_up_namespaces(&inner).await;
+        push_namespaces_to_led_shards(&inner).await;
         inner.replicas.request_evictions();
         tokio::select! {
             biased;
@@ -184,19 +192,21 @@ pub(crate) async fn enforce_settings(inner: Arc<NodeInner>) {
 }
 
 /// Copies the namespaces to the shards that are led here and lack the latest change.
-async fn catch_up_namespaces(inner: &NodeInner) {
+async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     let namespaces = Arc::clone(inner.ctx.routing_table().cluster_map().namespaces());
     let mut behind = inner.replicas.all();
-    behind.retain(|it| it.is_leader() && it.content().state.namespaces().settings().version < namespaces.version);
+    behind.retain(|it| {
+        it.is_leader() && it.read_applied_state().state.namespaces().settings().version < namespaces.version
+    });
     let behind = behind.iter().map(|it| it.group().shard).collect();
     let deadline = Instant::now() + limits::MEMORY_POLL_INTERVAL;
-    if let Err(error) = copy_namespaces(inner, &namespaces, behind, deadline).await {
+    if let Err(error) = replicate_namespaces_to_shards(inner, &namespaces, behind, deadline).await {
         tracing::debug!(%error, "copying the namespaces will be retried");
     }
 }
 
 /// Copies namespaces that the meta shard has accepted to the data shards among `shards`.
-async fn copy_namespaces(
+async fn replicate_namespaces_to_shards(
     inner: &NodeInner,
     namespaces: &NamespaceTable,
     mut shards: Vec<ShardId>,
@@ -207,16 +217,19 @@ async fn copy_namespaces(
         return Ok(());
     }
     let data_shards = inner.ctx.routing_table().cluster_map().shards().len() as u64 - 1;
-    let command = LogCommand::Meta(MetaCommand::Namespaces(namespaces.per_shard_share(data_shards).into()));
+    let command =
+        LogCommand::Meta(MetaCommand::Namespaces(namespaces.with_quotas_divided_per_shard(data_shards).into()));
     let started = Instant::now();
     let copies = shards.into_iter().map(|shard| {
         let change = ShardAdminCommandRequest { shard, command: command.clone() };
         async move {
-            inner.router.serve(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(|error| {
-                tracing::info!(%shard, %error, "the shard lacks the latest namespaces");
-                // Whatever this shard said, the change is decided and will reach it.
-                RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) })
-            })
+            inner.router.route_and_serve_with_retries(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(
+                |error| {
+                    tracing::info!(%shard, %error, "the shard lacks the latest namespaces");
+                    // Whatever this shard said, the change is decided and will reach it.
+                    RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) })
+                },
+            )
         }
     });
     join_all(copies).await.into_iter().collect()

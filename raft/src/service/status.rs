@@ -14,9 +14,9 @@ use super::Node;
 use crate::cluster::status::cache::{
     EvictedExpiredCounts, KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric,
 };
-use crate::cluster::status::health::{ClusterProblems, RunningImportGuard};
-use crate::cluster::status::metrics::LabelPair;
-use crate::node::api::{LocalClusterStatus, NodeReport, RoutingInfo, ShardReport};
+use crate::cluster::status::health::{RunningImportGuard, UnreadyNodesAndWarnings};
+use crate::cluster::status::metrics::TwoMetricLabels;
+use crate::node::api::{ClientRoutingTable, LocalClusterStatus, NodeReport, ShardReport};
 use crate::replica::Shard;
 use crate::replica::namespaces::NamespaceCacheStats;
 use crate::transport::exchange::ClientPorts;
@@ -42,15 +42,15 @@ impl Node {
     }
 
     /// Returns where keys are, as this node knows it, without asking anyone.
-    pub fn routing_info(&self) -> RoutingInfo {
+    pub fn routing_info(&self) -> ClientRoutingTable {
         let inner = &self.inner;
         let table = inner.ctx.routing_table();
         let records = table.cluster_map().shards().values();
         let nodes = self.status().nodes.into_iter();
-        RoutingInfo {
+        ClientRoutingTable {
             cluster: inner.ctx.directory.member().map(|member| member.cluster),
             epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
-            age_ms: inner.monitor.leader_and_age(ShardId::META).and_then(|(_, age_ms)| age_ms),
+            age_ms: inner.monitor.leader_and_ms_since_contact(ShardId::META).and_then(|(_, age_ms)| age_ms),
             nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
             shards: records
                 .filter(|record| !record.slots.is_empty())
@@ -70,20 +70,20 @@ impl Node {
     }
 
     /// Returns what is wrong in the cluster, without asking anyone.
-    pub fn cluster_problems(&self) -> ClusterProblems {
+    pub fn cluster_problems(&self) -> UnreadyNodesAndWarnings {
         let monitor = &self.inner.monitor;
         let peers = monitor.ctx.transport().peers().into_iter();
         let peers = peers.filter_map(|peer| Some((peer.node_id(), monitor.why_peer_unready(&peer)?)));
         let own = monitor.why_not_ready().map(|why| (monitor.ctx.node_id(), why));
-        ClusterProblems { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
+        UnreadyNodesAndWarnings { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
     }
 
     /// Tells the peers at which ports this node serves clients. Only the first call counts.
-    pub fn announce_ports(&self, ports: ClientPorts) {
+    pub fn set_advertised_client_ports(&self, ports: ClientPorts) {
         self.inner.monitor.ports.get_or_init(|| ports);
     }
 
-    pub fn begin_import(&self) -> RunningImportGuard {
+    pub fn track_running_import(&self) -> RunningImportGuard {
         self.inner.monitor.begin_import()
     }
 
@@ -94,7 +94,7 @@ impl Node {
             sum.hits += counts.hits;
             sum.misses += counts.misses;
             if shard.is_leader() {
-                sum.keys += shard.content().state.key_count();
+                sum.keys += shard.read_applied_state().state.key_count();
                 sum.bytes += shard.state_bytes();
                 sum.evicted += counts.evicted;
                 sum.expired += counts.expired;
@@ -110,7 +110,7 @@ impl Node {
         for shard in self.local_data_shards().into_iter().filter(Shard::is_leader) {
             let mut from = Some(Vec::new());
             while let Some(key) = from {
-                from = shard.content().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
+                from = shard.read_applied_state().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
                     let weight = match rank {
                         TopKeysMetric::Bytes => (bytes, uses.into()),
                         TopKeysMetric::Uses => (uses.into(), bytes),
@@ -159,7 +159,7 @@ impl Node {
 
     /// Returns how many keys here have a deadline, whoever leads their shards.
     pub fn keys_with_ttl_count(&self) -> u64 {
-        self.inner.replicas.all().iter().map(|shard| shard.content().state.expiring_key_count()).sum()
+        self.inner.replicas.all().iter().map(|shard| shard.read_applied_state().state.expiring_key_count()).sum()
     }
 
     pub(crate) fn local_data_shards(&self) -> Vec<Shard> {
@@ -172,7 +172,7 @@ impl Node {
         vec![
             ("data", self.inner.replicas.state_bytes()),
             ("log", self.inner.ctx.directory.wal().stats().memory_bytes),
-            ("events", self.inner.replicas.all().iter().map(Shard::history_bytes).sum()),
+            ("events", self.inner.replicas.all().iter().map(Shard::watch_history_bytes).sum()),
         ]
     }
 
@@ -194,8 +194,8 @@ impl Node {
         if self.inner.ctx.routing_table().cluster_map().namespaces().list().is_empty() {
             return;
         }
-        let [hits, misses, evicted]: [Family<LabelPair, Counter>; 3] = Default::default();
-        let [keys, bytes]: [Family<LabelPair, Gauge>; 2] = Default::default();
+        let [hits, misses, evicted]: [Family<TwoMetricLabels, Counter>; 3] = Default::default();
+        let [keys, bytes]: [Family<TwoMetricLabels, Gauge>; 2] = Default::default();
         for shard in self.local_data_shards() {
             for (name, counts) in shard.namespace_counts() {
                 let labels = [("namespace", name), ("shard", shard.group().shard.0.to_string())];

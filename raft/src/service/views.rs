@@ -156,7 +156,7 @@ impl Node {
     fn view_host_candidates(&self, shard: ShardId, current: NodeId) -> Vec<(NodeId, GroupId)> {
         let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
         let Some(record) = table.shard_record(shard) else { return Vec::new() };
-        let mut nodes = ctx.other_nodes(&table.cluster_map().replicas(shard));
+        let mut nodes = ctx.other_nodes(&table.cluster_map().current_and_pending_replicas(shard));
         nodes.retain(|node| ctx.transport().peer(*node).is_some_and(|it| super::kv::supports_cursor_frames(&it)));
         nodes.sort_by_key(|node| *node != current);
         let here = self.inner.replicas.get(shard).map(|_| ctx.node_id());

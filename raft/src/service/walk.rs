@@ -9,7 +9,9 @@ use steadfast_codec::types::ShardId;
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::api::{ForwardingMode, KeyScanRequest, ListedKey, ReadConsistency, RequestError, RequestRefusal};
+use crate::node::api::{
+    ForwardingMode, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, RequestRefusal,
+};
 use crate::node::elapsed_ms;
 use crate::service::Node;
 
@@ -37,7 +39,7 @@ impl Node {
         Ok(ClusterKeyIterator {
             // A shard whose leader moves away during a page is still read.
             node: self.with_forwarding(ForwardingMode::Proxy),
-            shards: self.shards_in_scope().map_err(RequestError::NotApplied)?,
+            shards: self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?,
             prefixes,
             shard_index: 0,
             prefix_index: 0,
@@ -48,7 +50,7 @@ impl Node {
     /// Waits until each replica here knows its leader: during an election no node would list the shard.
     async fn wait_for_leaders(&self) -> Result<(), RequestRefusal> {
         let started = Instant::now();
-        for shard in self.inner.replicas.data_shards()? {
+        for shard in self.inner.replicas.all_data_shard_ids_in_cluster()? {
             let Some(replica) = self.inner.replicas.get(shard) else { continue };
             loop {
                 let leadership = replica.leadership();
@@ -87,7 +89,7 @@ impl ClusterKeyIterator {
             };
             // One key more, to resume at: clients often delete the keys that they were given.
             let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
-            let scan = KeyScanRequest {
+            let scan = KeyScanRangeAndLimits {
                 from: self.from.clone(),
                 prefix: prefix.clone(),
                 keys_max: u32::try_from(asked).expect("a page is small"),

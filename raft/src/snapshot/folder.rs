@@ -93,7 +93,7 @@ impl SnapshotDirectory {
             let what = format!("the snapshot of {group} at {position} is already published");
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
         }
-        let begun = with_suffix(&self.snapshot_path(group, position), "tmp");
+        let begun = with_extension(&self.snapshot_path(group, position), "tmp");
         none_if_not_found(self.disk.remove_dir_all(&begun))?;
         self.disk.create_dir_all(&begun)?;
         self.disk.sync_dir(&self.root)?;
@@ -103,21 +103,21 @@ impl SnapshotDirectory {
     /// Publishes what was begun. Its files and their directories are durable already.
     pub(super) fn publish(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         let place = self.snapshot_path(group, position);
-        self.disk.rename(&with_suffix(&place, "tmp"), &place)?;
+        self.disk.rename(&with_extension(&place, "tmp"), &place)?;
         self.disk.sync_dir(&self.group_dir(group))
     }
 
     /// Removes a snapshot, begun or published.
     pub(super) fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         let place = self.snapshot_path(group, position);
-        let gone = with_suffix(&place, "gone");
+        let gone = with_extension(&place, "gone");
         none_if_not_found(self.disk.remove_dir_all(&gone))?;
         // Rename first: a partly deleted snapshot must never have its published name, not even after a power cut.
         if none_if_not_found(self.disk.rename(&place, &gone))?.is_some() {
             self.disk.sync_dir(&self.group_dir(group))?;
             self.disk.remove_dir_all(&gone)?;
         }
-        none_if_not_found(self.disk.remove_dir_all(&with_suffix(&place, "tmp")))?;
+        none_if_not_found(self.disk.remove_dir_all(&with_extension(&place, "tmp")))?;
         Ok(())
     }
 
@@ -158,7 +158,7 @@ fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Returns the unpublished name that belongs to `place`.
-pub(super) fn with_suffix(place: &Path, suffix: &str) -> PathBuf {
+pub(super) fn with_extension(place: &Path, suffix: &str) -> PathBuf {
     place.with_extension(suffix)
 }
 

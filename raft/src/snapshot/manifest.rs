@@ -137,7 +137,7 @@ pub fn verify_snapshot(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotEr
 }
 
 /// Returns `chunk` with a hash that is valid only for this chunk number.
-pub(super) fn seal_chunk(number: u64, chunk: &[u8]) -> Vec<u8> {
+pub(super) fn prepend_chunk_checksum(number: u64, chunk: &[u8]) -> Vec<u8> {
     assert!(chunk.len() <= CHUNK_BYTES, "a chunk of {} bytes", chunk.len());
     let mut sealed = Vec::with_capacity(SEAL_BYTES + chunk.len());
     xxh3_64_with_seed(chunk, number).put(&mut sealed);
@@ -146,7 +146,7 @@ pub(super) fn seal_chunk(number: u64, chunk: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the chunk that was sealed under this number.
-pub(super) fn unseal_chunk(number: u64, mut sealed: Bytes) -> Result<Bytes, SnapshotReadFailure> {
+pub(super) fn verify_and_strip_checksum(number: u64, mut sealed: Bytes) -> Result<Bytes, SnapshotReadFailure> {
     let hash = sealed.read();
     if hash != Ok(xxh3_64_with_seed(&sealed, number)) || CHUNK_BYTES < sealed.len() {
         return Err(SnapshotReadFailure::Damaged(format!("chunk {number} does not match its hash")));

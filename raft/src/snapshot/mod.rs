@@ -41,7 +41,7 @@ pub use crate::sys::disk::DiskIoThreadMode;
 
 pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the thread for the calls below, and for those of writers and readers.
-    fn blocking_thread(&self) -> DiskIoThreadMode;
+    fn io_thread_mode(&self) -> DiskIoThreadMode;
     /// Removes what a crash left half written, in all groups. It would also remove snapshots being written or read, so
     /// call it at startup, before either.
     fn remove_unpublished(&self) -> io::Result<()>;
@@ -57,7 +57,7 @@ pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
     /// Removes a snapshot, published or not. A missing one is no error.
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()>;
     /// Returns how many bytes of disk it takes to read the largest published one, if reading takes any.
-    fn read_scratch_bytes(&self) -> io::Result<Option<u64>> {
+    fn scratch_space_needed_to_read(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
 }
@@ -71,7 +71,7 @@ pub trait SnapshotWriter: Send {
     /// next start.
     ///
     /// Returns whether all of it was also read back and verified.
-    fn publish(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool>;
+    fn publish_and_report_if_verified(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool>;
 }
 
 pub trait SnapshotReader: Send {

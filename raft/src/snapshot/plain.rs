@@ -13,7 +13,9 @@ use steadfast_codec::limits::FRAME_BYTES_MAX;
 use steadfast_codec::types::{GroupId, LogPosition};
 
 use super::folder::{SnapshotDirectory, read_snapshot_file};
-use super::manifest::{SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, seal_chunk, unseal_chunk};
+use super::manifest::{
+    SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, prepend_chunk_checksum, verify_and_strip_checksum,
+};
 use super::{
     DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
     SnapshotWriter,
@@ -37,7 +39,7 @@ impl PlainSnapshotStore {
 }
 
 impl SnapshotStore for PlainSnapshotStore {
-    fn blocking_thread(&self) -> DiskIoThreadMode {
+    fn io_thread_mode(&self) -> DiskIoThreadMode {
         DiskIoThreadMode::Runtime
     }
 
@@ -88,12 +90,12 @@ impl PlainSnapshotWriter {
 impl SnapshotWriter for PlainSnapshotWriter {
     fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
         let number = self.tally.chunk_count();
-        self.write_file(&chunk_file_name(number), &seal_chunk(number, bytes))?;
+        self.write_file(&chunk_file_name(number), &prepend_chunk_checksum(number, bytes))?;
         self.tally.add_chunk(bytes);
         Ok(())
     }
 
-    fn publish(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
+    fn publish_and_report_if_verified(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
         check_publishable(&self.tally, manifest, self.group, self.position)?;
         self.write_file(MANIFEST_FILE, &manifest.encode())?;
         self.directory.disk().sync_dir(&self.path)?;
@@ -117,7 +119,7 @@ impl SnapshotReader for PlainSnapshotReader {
     fn read_chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
         let path = self.path.join(chunk_file_name(number));
         read_snapshot_file(self.directory.disk(), &path, SEALED_BYTES_MAX)
-            .and_then(|sealed| unseal_chunk(number, sealed))
+            .and_then(|sealed| verify_and_strip_checksum(number, sealed))
             .map_err(|failure| failure.into_snapshot_error(self.manifest.group, self.manifest.position))
     }
 }

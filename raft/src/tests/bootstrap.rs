@@ -85,7 +85,7 @@ fn bootstrap_does_not_report_a_claimed_node_free_after_disk_failure() {
         assert_eq!(claimed.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
         assert!(hosts[0].failure_reason().await.is_some());
         for cluster in [7, 8] {
-            let released = inner.bootstrap.handle_release(release_request_body(cluster)).await;
+            let released = inner.bootstrap.handle_unclaim_request(release_request_body(cluster)).await;
             assert_eq!(released.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
         }
         let error = hosts[0].bootstrap(&[0, 1, 2]).await.expect_err("its disk failed");
@@ -96,7 +96,8 @@ fn bootstrap_does_not_report_a_claimed_node_free_after_disk_failure() {
 #[test]
 fn node_does_not_join_without_a_claim() {
     with_hosts(1, |hosts, _fabric| async move {
-        let error = hosts[0].node.inner.membership.join_cluster().await.expect_err("it was never claimed");
+        let error =
+            hosts[0].node.inner.membership.connect_and_open_meta_replica().await.expect_err("it was never claimed");
         assert!(error.contains("no longer claimed"), "{error}");
         assert!(hosts[0].node.inner.replicas.get(ShardId::META).is_none());
     });
@@ -118,7 +119,7 @@ fn bootstrap_twice_concurrently(later: Duration) {
             // Host 2 has refused the first call by then: it was asked after host 1, and each of the two
             // takes eight ways of 20 ms, to connect, to shake hands twice and to be asked.
             sleep(Duration::from_millis(350)).await;
-            let freed = hosts[2].node.inner.bootstrap.handle_release(release_request_body(9)).await;
+            let freed = hosts[2].node.inner.bootstrap.handle_unclaim_request(release_request_body(9)).await;
             assert_eq!(freed, Ok(BootstrapClaimResponse::Done));
         };
         let (first, second, ()) = tokio::join!(hosts[0].bootstrap(&[0, 1, 2]), second, free);
@@ -157,11 +158,14 @@ fn coordinator_is_not_released_during_its_own_bootstrap() {
         hosts[1].accept_claim(&claim_for_host(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
         let turn = inner.bootstrap.acquire_lock().await;
-        let refused = inner.bootstrap.handle_release(release_request_body(7)).await.expect_err("it founds");
+        let refused = inner.bootstrap.handle_unclaim_request(release_request_body(7)).await.expect_err("it founds");
         assert_eq!(refused.reason, PeerRefusalReason::NotNow);
         assert!(hosts[1].is_claimed());
         drop(turn);
-        assert_eq!(inner.bootstrap.handle_release(release_request_body(7)).await, Ok(BootstrapClaimResponse::Done));
+        assert_eq!(
+            inner.bootstrap.handle_unclaim_request(release_request_body(7)).await,
+            Ok(BootstrapClaimResponse::Done)
+        );
         assert!(!hosts[1].is_claimed());
     });
 }
@@ -189,7 +193,7 @@ fn claim_release_completes_even_if_its_connection_breaks() {
     with_hosts(1, |hosts, _fabric| async move {
         hosts[0].accept_claim(&claim_for_host(7, 0, &[0, 1, 2])).await;
         let inner = &hosts[0].node.inner;
-        let mut releasing = Box::pin(inner.bootstrap.handle_release(release_request_body(7)));
+        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim_request(release_request_body(7)));
         while futures_util::poll!(&mut releasing).is_pending() {
             tokio::task::yield_now().await;
             if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halt_reason().is_some()) {
@@ -213,7 +217,7 @@ fn node_stops_if_it_cannot_rejoin_after_a_failed_release() {
         *hosts[0].unreadable.lock().expect("nobody panics") = unreadable;
         let inner = &hosts[0].node.inner;
         let log = inner.ctx.directory.wal().group_log(GroupId::first_attempt(ShardId::META));
-        let mut releasing = Box::pin(inner.bootstrap.handle_release(release_request_body(7)));
+        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim_request(release_request_body(7)));
         assert!(futures_util::poll!(&mut releasing).is_pending());
         // It runs after the release has begun to stop the replica, and before that has stopped.
         runtime::spawn(async move {
@@ -256,7 +260,7 @@ fn claim_release_for_another_cluster_leaves_the_replica_alone() {
         assert!(inner.replicas.get(ShardId::META).is_some(), "it was claimed");
         let cluster = ClusterId(1);
         let body = BootstrapUnclaimRequest { cluster }.encode();
-        inner.bootstrap.handle_release(body).await.expect("it is answered");
+        inner.bootstrap.handle_unclaim_request(body).await.expect("it is answered");
         assert!(inner.replicas.get(ShardId::META).is_some(), "it is still claimed");
     });
 }
@@ -266,11 +270,14 @@ fn concurrent_joins_open_only_one_replica() {
     with_hosts(3, |mut hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
         inner.ctx.directory.accept_claim(claim_for_host(7, 0, &[0, 1, 2])).await.expect("it is free");
-        let (one, other) = tokio::join!(inner.membership.join_cluster(), inner.membership.join_cluster());
+        let (one, other) = tokio::join!(
+            inner.membership.connect_and_open_meta_replica(),
+            inner.membership.connect_and_open_meta_replica()
+        );
         one.expect("it is claimed");
         other.expect("it is claimed");
         let SimHost { life, node, .. } = hosts.remove(0);
-        node.halt().await;
+        node.stop_without_handover().await;
         drop(node);
         let ended = timeout(PATIENCE, async {
             while 0 < life.strong_count() {

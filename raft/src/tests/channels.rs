@@ -42,13 +42,13 @@ fn pubsub_messages_reach_subscribers_at_every_node_in_order() {
             assert!(receive_until(listener, 4_999).await.into_iter().eq(0..5_000));
         }
         let names = [Bytes::from("news"), Bytes::from("other")];
-        assert_eq!(hosts[1].node.subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
+        assert_eq!(hosts[1].node.cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
         let here = hosts[1].node.with_forwarding(ForwardingMode::Redirect);
-        assert_eq!(here.subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
+        assert_eq!(here.cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
         listeners.remove(1);
-        let listened = hosts[1].node.subscribed_names(SubscriptionKind::Channel, b"n*").await;
+        let listened = hosts[1].node.cluster_active_channels(SubscriptionKind::Channel, b"n*").await;
         assert_eq!(Vec::from_iter(listened), ["news"]);
-        assert!(here.subscribed_names(SubscriptionKind::Channel, b"n*").await.is_empty());
+        assert!(here.cluster_active_channels(SubscriptionKind::Channel, b"n*").await.is_empty());
     });
 }
 

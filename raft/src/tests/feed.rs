@@ -1,7 +1,7 @@
 //! Watches at nodes with and without replicas, across restarts and partitions.
 
 use super::*;
-use crate::service::watch::{OpenWatchError, PrefixWatch, WatchItem, WatchStalledError};
+use crate::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
 
 async fn open_watch(host: &SimHost, after: Option<&str>) -> PrefixWatch {
     host.node.watch("w/".into(), after, Instant::now() + PATIENCE).await.expect("it opens")
@@ -13,10 +13,10 @@ async fn write_key(host: &SimHost, key: &str) -> String {
     format!("{} {:03} {key}", response.header.shard, response.header.applied.0)
 }
 
-fn format_watch_item(item: WatchItem) -> String {
+fn format_watch_item(item: WatchEventOrGap) -> String {
     match item {
-        WatchItem::Gap(shard) => format!("{shard} gap"),
-        WatchItem::Event(shard, event) => {
+        WatchEventOrGap::Gap(shard) => format!("{shard} gap"),
+        WatchEventOrGap::Event(shard, event) => {
             format!("{shard} {:03} {}", event.revision.0, event.key.as_bytes().escape_ascii())
         }
     }
@@ -44,7 +44,7 @@ fn watch_resumes_after_every_event_at_any_node() {
         let without = hosts.iter().find(|it| it.node.inner.replicas.get(SHARD).is_none()).unwrap();
         write_key(&hosts[0], "w/before").await;
         let mut live = open_watch(without, None).await;
-        let mut position = live.position();
+        let mut position = live.resume_token();
         assert_eq!(drain_watch(&mut live).await, [""; 0]);
         // Written at once, so that they share entries.
         let keys: Vec<_> = (0..24).map(|n| format!("{}/{n}", ["w", "other"][n % 2])).collect();
@@ -56,7 +56,7 @@ fn watch_resumes_after_every_event_at_any_node() {
         for host in hosts.iter().cycle().take(written.len()) {
             let mut watch = open_watch(host, Some(&position)).await;
             resumed.extend(watch.next().await.unwrap().map(format_watch_item));
-            position = watch.position();
+            position = watch.resume_token();
         }
         for mut seen in [resumed, drain_watch(&mut live).await] {
             seen.sort_by_key(|item| item.starts_with("s2"));
@@ -69,7 +69,7 @@ fn watch_resumes_after_every_event_at_any_node() {
 fn watch_reports_a_gap_once_no_replica_has_the_events() {
     with_hosts(3, |mut hosts, fabric| async move {
         bootstrap_one_shard(&hosts).await;
-        let position = open_watch(&hosts[0], None).await.position();
+        let position = open_watch(&hosts[0], None).await.resume_token();
         let written = write_key(&hosts[0], "w/a").await;
         for (at, expected) in [&written, &written, "s1 gap"].into_iter().enumerate() {
             drain_watch(&mut open_watch(&hosts[at], None).await).await;
@@ -96,7 +96,7 @@ fn watch_fails_at_a_partitioned_node_and_resumes_elsewhere() {
         let idle = async { while watch.next().await == Ok(None) {} };
         timeout(3 * limits::WATCH_STALENESS_MAX, idle).await.expect("it notices");
         assert_eq!(watch.next().await, Err(WatchStalledError(SHARD)));
-        let mut resumed = open_watch(&hosts[leader], Some(&watch.position())).await;
+        let mut resumed = open_watch(&hosts[leader], Some(&watch.resume_token())).await;
         assert_eq!(drain_watch(&mut resumed).await, [written]);
     });
 }
@@ -108,7 +108,7 @@ fn watch_refuses_a_position_from_the_future() {
     with_hosts(1, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         for _ in 0..5 {
-            let position = open_watch(&hosts[0], None).await.position();
+            let position = open_watch(&hosts[0], None).await.resume_token();
             positions.lock().unwrap().push(position);
             write_key(&hosts[0], "w/a").await;
         }

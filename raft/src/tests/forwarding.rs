@@ -14,7 +14,7 @@ use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::forward;
 use crate::routing::read::ClusterMapVersionRequest;
 use crate::routing::write::ShardAdminCommandRequest;
-use crate::service::blocking::waiter::Waiting;
+use crate::service::blocking::waiter::KeyWaitOrRedirect;
 
 #[test]
 fn forwarded_writes_are_proposed_in_order() {
@@ -181,8 +181,8 @@ fn node_without_a_replica_redirects_to_one_that_has_it() {
                 let name = format!("key {number}");
                 let key = Key::try_from(Bytes::from(name.clone())).expect("the key is short");
                 match hosts[at].node.register_key_wait(&key).expect("it knows who has a replica") {
-                    Waiting::Local(_place) => {}
-                    Waiting::Redirect(there) => {
+                    KeyWaitOrRedirect::Local(_place) => {}
+                    KeyWaitOrRedirect::Redirect(there) => {
                         assert!(hosts[at].node.inner.replicas.get(there.shard).is_none());
                         let local = hosts[at].node.with_forwarding(ForwardingMode::Local);
                         let deadline = Instant::now() + PATIENCE;
@@ -217,7 +217,7 @@ fn node_without_a_replica_redirects_to_one_that_has_it() {
 fn non_forwarding_request_waits_for_a_leader() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, follower) = bootstrap_one_shard(&hosts).await;
-        hosts[leader].node.halt().await;
+        hosts[leader].node.stop_without_handover().await;
         let node = &hosts[follower].node;
         let deadline = Instant::now() + PATIENCE;
         match node.with_forwarding(ForwardingMode::Redirect).write(put_command("k", 1), deadline).await {
@@ -228,7 +228,7 @@ fn non_forwarding_request_waits_for_a_leader() {
             Err(other) => panic!("{other}"),
         }
         let last = (0..3).find(|host| ![leader, follower].contains(host)).expect("three");
-        hosts[last].node.halt().await;
+        hosts[last].node.stop_without_handover().await;
         sleep(Duration::from_secs(2)).await;
         let deadline = Instant::now() + Duration::from_secs(1);
         let began = Instant::now();
@@ -253,7 +253,7 @@ async fn write_bytes(host: &SimHost, number: usize, bytes: usize) -> Result<(), 
 }
 
 fn applied_position(host: &SimHost) -> Option<LogPosition> {
-    host.node.inner.replicas.get(SHARD).and_then(|shard| shard.content().position)
+    host.node.inner.replicas.get(SHARD).and_then(|shard| shard.read_applied_state().position)
 }
 
 #[test]
@@ -321,11 +321,11 @@ fn cluster_stays_stable_with_a_100_ms_round_trip() {
         sleep(PATIENCE).await;
         assert_all_hosts_serve(&hosts).await;
         for peer in hosts[other].node.inner.ctx.transport().peers() {
-            let round_trip = peer.round_trip().expect("it was measured");
+            let round_trip = peer.min_recent_round_trip().expect("it was measured");
             assert!((2 * way..3 * way).contains(&round_trip), "{round_trip:?}");
         }
         let killed = Instant::now();
-        hosts[leader].node.halt().await;
+        hosts[leader].node.stop_without_handover().await;
         write_bytes(&hosts[other], 1, 100).await.expect_err("a lease must end first");
         while write_bytes(&hosts[other], 1, 100).await.is_err() {}
         assert!(killed.elapsed() < Duration::from_secs(2), "{:?}", killed.elapsed());
@@ -375,7 +375,7 @@ fn a_killed_leader_is_replaced_on_slow_disks_too() {
 fn key_wait_wakes_at_any_replica_only_on_changes_of_its_key() {
     with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         let place = |machine: &RestartableHost| match machine.node().register_key_wait(&test_key()) {
-            Ok(Waiting::Local(place)) => place,
+            Ok(KeyWaitOrRedirect::Local(place)) => place,
             other => panic!("it has a replica: {other:?}"),
         };
         let woken = async |place: &KeyWaitRegistration| {
@@ -416,7 +416,7 @@ fn key_waiter_limit_is_per_node_regardless_of_shard() {
             hosts[1].node.register_key_wait(&key)
         };
         let places: Vec<_> = (0..limits::KEY_WAITS_MAX).map(wait).collect();
-        assert!(places.iter().all(|place| matches!(place, Ok(Waiting::Local(_)))));
+        assert!(places.iter().all(|place| matches!(place, Ok(KeyWaitOrRedirect::Local(_)))));
         let bound = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
         for number in 0..20 {
             assert_eq!(wait(number).expect_err("the lines are full"), bound);
@@ -431,7 +431,7 @@ fn halted_replica_redirects_key_waiters_to_the_leader() {
     with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         b.shard().stop().await;
         match b.node().register_key_wait(&test_key()) {
-            Ok(Waiting::Redirect(there)) => assert_eq!(there.node, a.node().inner.ctx.node_id()),
+            Ok(KeyWaitOrRedirect::Redirect(there)) => assert_eq!(there.node, a.node().inner.ctx.node_id()),
             other => panic!("nobody would be woken there: {other:?}"),
         }
     });

@@ -1,15 +1,15 @@
 //! A heavy day: many deadlines, flushes beside writers, and one full hash tag.
 
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy};
 use super::*;
 use crate::service::call::DeletePrefixError;
-use crate::service::watch::WatchItem;
+use crate::service::watch::WatchEventOrGap;
 
 /// The arguments are separated by spaces.
-async fn run_command(host: &SimHost, command: &str) -> CallReply {
+async fn run_command(host: &SimHost, command: &str) -> RedisReply {
     let mut words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
     let call = host.node.parse_call(&words.next().unwrap(), words.collect()).unwrap();
     let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);
@@ -66,7 +66,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
         assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next().await;
-        assert!(matches!(item, Ok(Some(WatchItem::Gap(ShardId(1))))), "{item:?}");
+        assert!(matches!(item, Ok(Some(WatchEventOrGap::Gap(ShardId(1))))), "{item:?}");
     });
 }
 
@@ -106,7 +106,7 @@ fn full_hash_tag_is_evicted_for_new_keys_of_other_shards() {
             sleep(Duration::from_secs(2)).await;
         }
         let new: String = (0..600).map(|number| format!(" {{b}}{number}")).collect();
-        assert_eq!(run_command(&hosts[1], &format!("EXISTS{new}")).await, CallReply::Integer(600));
+        assert_eq!(run_command(&hosts[1], &format!("EXISTS{new}")).await, RedisReply::Integer(600));
         assert_replicas_equal(&hosts).await;
         for bytes in hosts.iter().map(|host| host.node.inner.replicas.state_bytes()) {
             assert!((BYTES_MAX * 9 / 10..=BYTES_MAX).contains(&bytes), "{bytes}");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use steadfast_codec::types::MembershipOperationId;
-use steadfast_state::entry::membership::ClusterMapDecision;
+use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::MetaCommand;
 
 use super::*;
@@ -155,10 +155,10 @@ fn node_rejoins_after_all_others_were_replaced() {
 #[test]
 fn node_without_a_map_uses_the_peers_in_its_claim() {
     with_hosts(3, |hosts, _fabric| async move {
-        let is_news = |node| hosts[1].node.inner.membership.is_newer_than_map(NodeId(node));
+        let is_news = |node| hosts[1].node.inner.membership.is_node_id_beyond_known_map(NodeId(node));
         assert!(!is_news(4), "it belongs to nobody");
         hosts[1].accept_claim(&claim_for_host(7, 1, &[0, 1, 2])).await;
-        assert!(!hosts[1].node.inner.ctx.routing_table().is_known());
+        assert!(!hosts[1].node.inner.ctx.routing_table().has_cluster_map());
         assert_eq!([1, 3, 4].map(is_news), [false, false, true]);
     });
 }
@@ -324,11 +324,13 @@ async fn move_replica(hosts: &[SimHost], from: usize, to: usize) {
     let moved = timeout(PATIENCE, async {
         loop {
             let inner = &hosts[to].node.inner;
-            let (at, replicas) =
-                (inner.ctx.routing_table().version(), inner.ctx.routing_table().cluster_map().replicas(SHARD));
+            let (at, replicas) = (
+                inner.ctx.routing_table().version(),
+                inner.ctx.routing_table().cluster_map().current_and_pending_replicas(SHARD),
+            );
             let nodes = replicas.iter().map(|replica| replica.node());
             let nodes = nodes.map(|node| if node == me(from) { me(to) } else { node }).collect();
-            let decision = Box::new(ClusterMapDecision::Place { shard: SHARD, nodes });
+            let decision = Box::new(MembershipOperationStep::Place { shard: SHARD, nodes });
             let place = MetaCommand::Decide { at, decision };
             if matches!(inner.router.change_map(place, Instant::now() + PATIENCE).await, Ok((_, true))) {
                 return;

@@ -29,7 +29,7 @@ use crate::sys::clock::SimClock;
 use crate::sys::disk::{Disk, SimDisk};
 use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
-use crate::sys::runtime::{self, RuntimeThreads};
+use crate::sys::runtime::{self, RuntimeHandlePool};
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind};
 use crate::transport::link::PeerResponseError;
@@ -118,16 +118,16 @@ impl SnapshotWriter for CountedSnapshotWriter {
         self.writer.write_chunk(bytes)
     }
 
-    fn publish(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
+    fn publish_and_report_if_verified(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
         let Self { writer, writing } = *self;
-        let published = writer.publish(manifest);
+        let published = writer.publish_and_report_if_verified(manifest);
         drop(writing);
         published
     }
 }
 
 impl SnapshotStore for FaultySnapshotStore {
-    fn blocking_thread(&self) -> DiskIoThreadMode {
+    fn io_thread_mode(&self) -> DiskIoThreadMode {
         DiskIoThreadMode::Blocking
     }
 
@@ -241,7 +241,7 @@ async fn start_host_with_options(
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let plain = plain.expect("there is room");
     let seams = NodeIo {
-        threads: RuntimeThreads::default(),
+        threads: RuntimeHandlePool::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk,
         net: Arc::new(fabric.host_network(&format!("m{host}"))),
@@ -308,7 +308,7 @@ impl SimHost {
     /// Stops at once. What was not synced is lost.
     async fn crash(self) -> SimDisk {
         let Self { life, node, disk, .. } = self;
-        node.halt().await;
+        node.stop_without_handover().await;
         drop(node);
         let ended = timeout(PATIENCE, async {
             while 0 < life.strong_count() {

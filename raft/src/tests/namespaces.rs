@@ -76,7 +76,7 @@ fn shards_catch_up_with_an_interrupted_namespace_change() {
         all.set(test_namespace("page", Some(10), EvictionPolicy::AllKeysLfu)).unwrap();
         all.version = 1;
         let command = MetaCommand::Namespaces(all.into());
-        hosts[0].node.change_settings(command, Instant::now() + PATIENCE).await.unwrap();
+        hosts[0].node.commit_meta_command_and_wait(command, Instant::now() + PATIENCE).await.unwrap();
         assert_replicas_equal(&hosts).await;
         assert!(get_value(&hosts[0], "page").await.is_none());
     });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 
 use super::*;
-use crate::node::api::KeyScanRequest;
+use crate::node::api::KeyScanRangeAndLimits;
 use crate::service::cursors::ScanCursorError;
 use crate::service::views::{CollectionSnapshotHandle, CollectionViewError};
 
@@ -146,7 +146,7 @@ fn listing_fills_its_page_from_a_single_shard() {
         let mut from = Bytes::new();
         for expected in Vec::from_iter(all).chunks(100) {
             let (prefix, bytes_max) = (Bytes::new(), 1 << 20);
-            let scan = KeyScanRequest { from, prefix, keys_max: 100, bytes_max, with_values: false };
+            let scan = KeyScanRangeAndLimits { from, prefix, keys_max: 100, bytes_max, with_values: false };
             let page = hosts[0].node.list_keys(scan, ReadConsistency::Linearizable, &[], test_deadline()).await;
             let keys: Vec<_> = page.unwrap().keys.into_iter().map(|listed| listed.key).collect();
             assert_eq!(keys, expected);

@@ -132,14 +132,17 @@ fn replaced_replica_is_closed_before_its_log_is_erased() {
         let inner = &hosts[0].node.inner;
         let group = GroupId::first_attempt(SHARD);
         let [first, second] = [1, 2].map(|counter| ReplicaId::new(NodeId(1), counter));
-        assert!(inner.replicas.begin_opening(group, first).await.expect("there is room"));
-        inner.replicas.finish_opening(group).await;
+        assert!(inner.replicas.try_claim_log_for_replica(group, first).await.expect("there is room"));
+        inner.replicas.clear_opening_mark(group).await;
         // The log is erased, and then the disk fails: what a crash there would leave.
         *hosts[0].unreadable.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
-        inner.replicas.begin_opening(group, second).await.expect_err("the disk does not answer");
-        assert!(!inner.replicas.begin_opening(group, first).await.expect("there is room"), "it could open again");
+        inner.replicas.try_claim_log_for_replica(group, second).await.expect_err("the disk does not answer");
+        assert!(
+            !inner.replicas.try_claim_log_for_replica(group, first).await.expect("there is room"),
+            "it could open again"
+        );
         hosts[0].unreadable.lock().expect("nobody panics").take();
-        assert!(inner.replicas.begin_opening(group, second).await.expect("there is room"));
+        assert!(inner.replicas.try_claim_log_for_replica(group, second).await.expect("there is room"));
     });
 }
 
@@ -156,8 +159,8 @@ fn serving_threads_never_call_the_disk() {
         for host in 0..3 {
             let disk = SimDisk::new(host as u64);
             disk.create_dir_all(Path::new("/data")).expect("there is room");
-            disk.set_blocking();
-            disk.forbid_current_thread();
+            disk.require_blocking_io_thread();
+            disk.flag_io_from_current_thread();
             hosts.push(start_host_on_disk(&fabric, host, disk, &host_address(host)).await.expect("it starts"));
         }
         let (leader, follower) = bootstrap_one_shard(&hosts).await;
@@ -167,14 +170,14 @@ fn serving_threads_never_call_the_disk() {
         hosts[leader].node.inner.ctx.directory.save_peer_history().await.expect("there is room");
 
         let SimHost { node, disk, .. } = hosts.remove(follower);
-        node.halt().await;
+        node.stop_without_handover().await;
         drop(node);
         disk.kill_process();
         let again = start_host_on_disk(&fabric, follower, disk, &host_address(follower)).await;
         hosts.push(again.expect("it starts again"));
         for host in hosts {
-            host.node.halt().await;
-            let trespasses = host.disk.forbidden_calls();
+            host.node.stop_without_handover().await;
+            let trespasses = host.disk.forbidden_io_backtraces();
             assert!(trespasses.is_empty(), "{}: {}", trespasses.len(), trespasses[0]);
         }
     }));
@@ -334,13 +337,13 @@ fn node_that_cannot_open_files_keeps_running() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         let host = &hosts[1];
-        host.disk.set_refusal(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
+        host.disk.set_failure_mode(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
         for number in 0..10 {
             host.put(number).await.expect("it serves");
             sleep(Duration::from_millis(500)).await;
         }
         assert_eq!(host.failure_reason().await, None);
-        host.disk.set_refusal(SimDiskFailureMode::Nothing);
+        host.disk.set_failure_mode(SimDiskFailureMode::Nothing);
         sleep(NOTICED).await;
         assert_eq!(host.node.why_not_ready(), None);
     });
@@ -376,7 +379,7 @@ async fn put_numbered_values(host: &SimHost, numbers: std::ops::Range<u8>) {
 
 /// Waits until a host's replica has come as far as another's, and returns the state of its log.
 async fn wait_until_caught_up(host: &SimHost, with: &SimHost) -> crate::wal::GroupLogStatus {
-    let applied = |host: &SimHost| host.node.inner.replicas.get(SHARD).map(|shard| shard.content().position);
+    let applied = |host: &SimHost| host.node.inner.replicas.get(SHARD).map(|shard| shard.read_applied_state().position);
     let caught_up = timeout(PATIENCE, async {
         while applied(host) != applied(with) {
             sleep(Duration::from_millis(10)).await;

@@ -39,7 +39,7 @@ fn every_node_has_status_reports_of_all_others() {
             for (index, facts) in nodes.iter().enumerate() {
                 assert_eq!(facts.node, NodeId(u32::try_from(index + 1).expect("few")));
                 assert_eq!((&*facts.zone, &*facts.build), (&*format!("z{index}"), BUILD_VERSION));
-                assert!(facts.is_fresh() && facts.lag_entries == Some(0), "{facts:?}");
+                assert!(facts.is_recently_received() && facts.lag_entries == Some(0), "{facts:?}");
                 assert!(facts.disk_free_bytes < facts.disk_total_bytes, "{facts:?}");
             }
             assert!(nodes[1].disk_free_bytes < 1 << 30, "{nodes:?}");
@@ -115,7 +115,7 @@ fn last_report_of_a_silent_node_is_kept_and_ages() {
         for host in &hosts {
             let nodes = host.node.node_reports();
             let gone = &nodes[2];
-            assert!(!gone.is_fresh() && gone.heard_ms_ago.is_some_and(|ms| 5_000 < ms), "{gone:?}");
+            assert!(!gone.is_recently_received() && gone.heard_ms_ago.is_some_and(|ms| 5_000 < ms), "{gone:?}");
             assert_eq!((&*gone.zone, gone.replicas.len()), ("z2", 7));
             assert!(gone.lag_entries.is_some_and(|lag| 0 < lag), "the leaders know: {gone:?}");
             assert_eq!(nodes[..2].iter().map(led_shard_count).sum::<usize>(), 7, "{nodes:?}");

@@ -16,7 +16,7 @@ use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout}
 use xxhash_rust::xxh3::xxh3_128;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BootRecord {
+pub struct BootNumberAndNonce {
     pub boot: BootNumber,
     /// Drawn at random for it.
     pub nonce: u64,
@@ -28,7 +28,7 @@ pub(crate) struct BootChain {
     /// The chain's hash before the first pair kept.
     base: u128,
     /// Ascending by one, never empty.
-    kept: VecDeque<BootRecord>,
+    kept: VecDeque<BootNumberAndNonce>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,19 +45,19 @@ pub enum BootChainLookupResult {
 
 impl BootChain {
     pub(crate) fn with_first_boot(directory: DirectoryId, nonce: u64) -> Self {
-        Self { base: directory.0, kept: VecDeque::from([BootRecord { boot: BootNumber(1), nonce }]) }
+        Self { base: directory.0, kept: VecDeque::from([BootNumberAndNonce { boot: BootNumber(1), nonce }]) }
     }
 
     pub(crate) fn add_boot(&mut self, nonce: u64) {
         let boot = BootNumber(self.last_boot().boot.0 + 1);
-        self.kept.push_back(BootRecord { boot, nonce });
+        self.kept.push_back(BootNumberAndNonce { boot, nonce });
         while BOOTS_KEPT_MAX < self.kept.len() {
             let oldest = self.kept.pop_front().expect("the list is not empty");
             self.base = extend_chain_hash(self.base, oldest);
         }
     }
 
-    pub(crate) fn last_boot(&self) -> BootRecord {
+    pub(crate) fn last_boot(&self) -> BootNumberAndNonce {
         *self.kept.back().expect("a list of starts has at least one")
     }
 
@@ -65,7 +65,7 @@ impl BootChain {
         self.kept.iter().fold(self.base, |hash, start| extend_chain_hash(hash, *start))
     }
 
-    pub(crate) fn find_boot(&self, start: BootRecord) -> BootChainLookupResult {
+    pub(crate) fn find_boot(&self, start: BootNumberAndNonce) -> BootChainLookupResult {
         if self.last_boot().boot < start.boot {
             return BootChainLookupResult::Later;
         }
@@ -92,14 +92,14 @@ impl Decode for BootChain {
             return Err(DecodeError::invalid(format!("a list of {count} starts from {first}")));
         }
         let end = first.checked_add(count).ok_or(DecodeError::OutOfBounds { what: "boot number" })?;
-        let kept = (first..end).map(|boot| Ok(BootRecord { boot: BootNumber(boot), nonce: input.read()? }));
+        let kept = (first..end).map(|boot| Ok(BootNumberAndNonce { boot: BootNumber(boot), nonce: input.read()? }));
         Ok(Self { base, kept: kept.collect::<Result<_, _>>()? })
     }
 }
 
-layout!(struct BootRecord { boot, nonce });
+layout!(struct BootNumberAndNonce { boot, nonce });
 
-fn extend_chain_hash(hash: u128, start: BootRecord) -> u128 {
+fn extend_chain_hash(hash: u128, start: BootNumberAndNonce) -> u128 {
     let mut bytes = [0; 32];
     bytes[..16].copy_from_slice(&hash.to_be_bytes());
     bytes[16..24].copy_from_slice(&start.boot.0.to_be_bytes());

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::closing::{DisconnectReason, send_goodbye};
 use super::frame::{FrameWriteBuffer, PeerFrameReader};
-use super::hello::{ClusterMemberId, ConnectionPurpose, HandshakeHello, HandshakeInfo};
+use super::hello::{ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeInfo};
 use super::peer_state::PeerState;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::{PeerTransportInner, handshake};
@@ -29,7 +29,7 @@ use crate::sys::net::{PeerAddress, PeerStream};
 
 pub(super) struct AuthenticatedStream {
     pub(super) stream: PeerStream,
-    pub(super) member: Option<ClusterMemberId>,
+    pub(super) member: Option<ClusterAndNodeId>,
     /// The boot of the peer's process.
     pub(super) boot: BootNumber,
     pub(super) address: PeerAddress,
@@ -59,7 +59,7 @@ pub(super) async fn connect_to_peer(
     let own_address = info.peer.clone();
     let hello = HandshakeHello { purpose, to: Some(known.node), info };
     let judge = |theirs: &HandshakeHello| {
-        handshake::check_callee(own, known.node, theirs)?;
+        handshake::validate_acceptor_identity(own, known.node, theirs)?;
         handshake::check_distinct_address(own.node, &own_address, &theirs.info)?;
         (inner.callbacks.accept)(&theirs.info)
     };

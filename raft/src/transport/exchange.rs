@@ -26,7 +26,7 @@ use steadfast_codec::{
     OptionalValueCodec, TruncatingTextCodec, layout, limits,
 };
 
-use super::boots::BootRecord;
+use super::boots::BootNumberAndNonce;
 use crate::sys::net::PeerAddress;
 
 const VERSION: u8 = 4;
@@ -41,7 +41,7 @@ pub struct PeerStatusMessage {
     /// The hash over all boots of the sender's directory.
     pub hash: u128,
     /// The last of them: the sender's process.
-    pub boot: BootRecord,
+    pub boot: BootNumberAndNonce,
     /// The last durable sequence of its log.
     pub synced: WalSequence,
     /// Its wall clock, in Unix milliseconds.

@@ -27,7 +27,7 @@ use steadfast_codec::types::NodeId;
 
 use super::closing::DisconnectReason;
 use super::hello::{
-    ClusterMemberId, ConnectionPurpose, HandshakeHello, HandshakeInfo, HandshakeMessage, receive_message, send_message,
+    ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeInfo, HandshakeMessage, receive_message, send_message,
 };
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::token::{self, ClusterToken, HandshakeTranscript};
@@ -41,7 +41,7 @@ pub(super) async fn handshake_as_dialler(
     stream: &mut PeerStream,
     hello: HandshakeHello,
 ) -> Result<HandshakeHello, DisconnectReason> {
-    let meant = hello.info.member.zip(hello.to).map(|(own, node)| ClusterMemberId { node, ..own });
+    let meant = hello.info.member.zip(hello.to).map(|(own, node)| ClusterAndNodeId { node, ..own });
     let mut talk = TranscriptStream { transcript: HandshakeTranscript::new(token), stream };
     talk.send(&HandshakeMessage::Hello(hello)).await?;
     match talk.receive().await? {
@@ -68,7 +68,7 @@ pub(super) async fn handshake_as_dialler(
         HandshakeMessage::Refusal(refusing) => {
             // Ids are never reused, so any member can tell of a removal: it may have replaced the intended one.
             let is_removal = refusing.refusal.code == ConnectionRefusalCode::Left;
-            let counts = |member: &ClusterMemberId| {
+            let counts = |member: &ClusterAndNodeId| {
                 meant.is_some_and(|it| it == *member || is_removal && it.cluster == member.cluster)
             };
             let member = refusing.member.filter(|member| sealed && counts(member));
@@ -109,10 +109,10 @@ impl<'a> HandshakeAcceptor<'a> {
         Ok(hello)
     }
 
-    pub(super) async fn send_sealed_response(&mut self, response: &HandshakeMessage) -> io::Result<()> {
+    pub(super) async fn send_response_and_mac(&mut self, response: &HandshakeMessage) -> io::Result<()> {
         let Self(talk) = self;
         talk.send(response).await?;
-        let seal = talk.transcript.acceptor_seal();
+        let seal = talk.transcript.acceptor_mac_message();
         send_message(&mut talk.stream.writer, &seal).await
     }
 
@@ -145,7 +145,11 @@ fn unexpected_message_error(message: &HandshakeMessage) -> DisconnectReason {
 
 /// Checks a caller's hello: cluster, ids and purpose. `known`: whether the node that it claims to be is in the
 /// cluster's node list.
-pub(super) fn check_caller(own: &HandshakeInfo, hello: &HandshakeHello, known: bool) -> Result<(), ConnectionRefusal> {
+pub(super) fn validate_dialler_identity(
+    own: &HandshakeInfo,
+    hello: &HandshakeHello,
+    known: bool,
+) -> Result<(), ConnectionRefusal> {
     if hello.purpose == ConnectionPurpose::Bootstrap {
         return Ok(());
     }
@@ -202,7 +206,11 @@ pub(super) fn check_distinct_address(
 }
 
 /// Checks the acceptor's description of itself.
-pub(super) fn check_callee(own: ClusterMemberId, to: NodeId, hello: &HandshakeHello) -> Result<(), ConnectionRefusal> {
+pub(super) fn validate_acceptor_identity(
+    own: ClusterAndNodeId,
+    to: NodeId,
+    hello: &HandshakeHello,
+) -> Result<(), ConnectionRefusal> {
     let callee = check_same_cluster(own, &hello.info)?;
     if callee.node != to {
         let text = format!(
@@ -219,7 +227,7 @@ pub(super) fn check_callee(own: ClusterMemberId, to: NodeId, hello: &HandshakeHe
     Ok(())
 }
 
-fn check_same_cluster(own: ClusterMemberId, other: &HandshakeInfo) -> Result<ClusterMemberId, ConnectionRefusal> {
+fn check_same_cluster(own: ClusterAndNodeId, other: &HandshakeInfo) -> Result<ClusterAndNodeId, ConnectionRefusal> {
     match other.member {
         Some(member) if member.cluster == own.cluster => Ok(member),
         Some(member) => {

@@ -10,7 +10,7 @@ use steadfast_codec::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::boots::{BootChain, BootRecord};
+use super::boots::{BootChain, BootNumberAndNonce};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use crate::sys::net::{Nonce, PeerAddress};
 
@@ -44,7 +44,7 @@ pub(crate) enum ConnectionPurpose {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClusterMemberId {
+pub struct ClusterAndNodeId {
     pub cluster: ClusterId,
     pub node: NodeId,
 }
@@ -52,7 +52,7 @@ pub struct ClusterMemberId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HandshakeInfo {
     /// Its cluster and node id, if it has them.
-    pub member: Option<ClusterMemberId>,
+    pub member: Option<ClusterAndNodeId>,
     /// Its data directory: its incarnation.
     pub directory: DirectoryId,
     /// The boots of that directory; the last is this process.
@@ -75,7 +75,7 @@ pub(crate) struct HandshakeInfo {
 }
 
 impl HandshakeInfo {
-    pub(crate) fn current_boot(&self) -> BootRecord {
+    pub(crate) fn current_boot(&self) -> BootNumberAndNonce {
         self.boots.last_boot()
     }
 }
@@ -92,7 +92,7 @@ pub(super) struct HandshakeHello {
 /// A refusal in place of a hello, and who sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HandshakeRefusalMessage {
-    pub(super) member: Option<ClusterMemberId>,
+    pub(super) member: Option<ClusterAndNodeId>,
     pub(super) refusal: ConnectionRefusal,
 }
 
@@ -182,7 +182,7 @@ impl HandshakeInfo {
         }
     }
 
-    fn decode_with_member(member: Option<ClusterMemberId>, rest: &mut Bytes) -> Result<Self, DecodeError> {
+    fn decode_with_member(member: Option<ClusterAndNodeId>, rest: &mut Bytes) -> Result<Self, DecodeError> {
         let (directory, boots, recovered, synced) = rest.read()?;
         let lease = MILLIS32.get(rest)?;
         let (peer, http, zone, build) = rest.read()?;
@@ -195,7 +195,7 @@ struct HandshakeHeader {
     version: u16,
     message_kind: u8,
     purpose: u8,
-    member: Option<ClusterMemberId>,
+    member: Option<ClusterAndNodeId>,
     to: Option<NodeId>,
     rest_bytes: usize,
 }
@@ -222,7 +222,7 @@ impl HandshakeHeader {
         }
         let (cluster, node, to, rest_bytes): (u128, u32, u32, u32) = Decode::get(&mut head)?;
         let known = cluster != 0 && node != 0;
-        let member = ClusterMemberId { cluster: ClusterId(cluster), node: NodeId(node) };
+        let member = ClusterAndNodeId { cluster: ClusterId(cluster), node: NodeId(node) };
         let rest_bytes = rest_bytes as usize;
         if limits::HANDSHAKE_BYTES_MAX < rest_bytes {
             let text = format!("a handshake of {rest_bytes} bytes");

@@ -23,10 +23,10 @@ use super::frame::{
 };
 use super::handshake::{self, HandshakeAcceptor};
 use super::hello::{
-    self, ClusterMemberId, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage,
+    self, ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage,
 };
-use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, report_disconnect};
-use super::peer_state::{NewestPeerConnection, PeerState};
+use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_disconnect_maybe_stop_node};
+use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::{IncomingPeerRequest, PeerTransportInner};
 use crate::sys::net::{PeerAddress, PeerListener, PeerStream};
@@ -65,7 +65,7 @@ pub(super) async fn accept_connections(inner: Arc<PeerTransportInner>, mut liste
     }
 }
 
-async fn wait_for_close(closing: &mut watch::FifoWatchReceiver<bool>) {
+async fn wait_for_close(closing: &mut watch::LatestValueReceiver<bool>) {
     // An error means that the transport was dropped, which is equivalent.
     closing.wait_for(|closing| *closing).await.ok();
 }
@@ -102,7 +102,7 @@ async fn handle_connection(
         return tracing::debug!(from, %end, "bootstrap connection closed");
     }
     let is_news = inner.should_log_rejection(&from, &end);
-    report_disconnect(&inner, node, &PeerAddress(from), &end, is_news);
+    log_disconnect_maybe_stop_node(&inner, node, &PeerAddress(from), &end, is_news);
 }
 
 fn log_rejected_caller(inner: &PeerTransportInner, from: &str, end: &DisconnectReason) {
@@ -139,7 +139,7 @@ async fn accept_handshake(
             // Unauthenticated, so it learns the reason and nothing else.
             let refusing = HandshakeRefusalMessage { member: None, refusal: refusal.clone() };
             hello::send_message(&mut stream.writer, &HandshakeMessage::Refusal(refusing)).await?;
-            return Err(close_with_refusal(stream, refusal).await);
+            return Err(drain_and_close_after_refusal(stream, refusal).await);
         }
         Err(end) => return Err(end),
     };
@@ -148,19 +148,19 @@ async fn accept_handshake(
         Ok(()) => {
             let to = hello.info.member.map(|member| member.node);
             let response = HandshakeHello { purpose: hello.purpose, to, info: own };
-            caller.send_sealed_response(&HandshakeMessage::Hello(response)).await?;
+            caller.send_response_and_mac(&HandshakeMessage::Hello(response)).await?;
             Ok(hello)
         }
         Err(refusal) => {
             let refusing = HandshakeRefusalMessage { member: own.member, refusal: refusal.clone() };
-            caller.send_sealed_response(&HandshakeMessage::Refusal(refusing)).await?;
-            Err(close_with_refusal(caller.stream(), refusal).await)
+            caller.send_response_and_mac(&HandshakeMessage::Refusal(refusing)).await?;
+            Err(drain_and_close_after_refusal(caller.stream(), refusal).await)
         }
     }
 }
 
 /// Closes a rejected caller's connection, once it has received the reason.
-async fn close_with_refusal(stream: &mut PeerStream, refusal: ConnectionRefusal) -> DisconnectReason {
+async fn drain_and_close_after_refusal(stream: &mut PeerStream, refusal: ConnectionRefusal) -> DisconnectReason {
     let mut reader = PeerFrameReader::new(&mut stream.reader);
     drop(timeout(GOODBYE_TIMEOUT, shutdown_and_drain(&mut stream.writer, &mut reader)).await);
     DisconnectReason::ClosedLocally(refusal)
@@ -181,7 +181,7 @@ fn validate_caller(
     {
         return Err(ConnectionRefusal::node_removed(node));
     }
-    handshake::check_caller(own, hello, known || is_news)?;
+    handshake::validate_dialler_identity(own, hello, known || is_news)?;
     match hello.purpose {
         ConnectionPurpose::Bootstrap => Ok(()),
         ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => (inner.callbacks.accept)(&hello.info),
@@ -190,7 +190,7 @@ fn validate_caller(
 
 struct InboundPeerInfo {
     node: NodeId,
-    member: Option<ClusterMemberId>,
+    member: Option<ClusterAndNodeId>,
     purpose: ConnectionPurpose,
     number: u64,
     boot: BootNumber,
@@ -203,7 +203,7 @@ async fn serve_inbound(
     stream: PeerStream,
 ) -> DisconnectReason {
     // A caller without a node id cannot be superseded, so this never changes.
-    let nobody = watch::FifoWatchSender::default();
+    let nobody = watch::LatestValueSender::default();
     let newest = peer.map_or_else(|| nobody.subscribe(), |peer| peer.newest.subscribe());
     let mut answering = InboundPeerConnection {
         inner,
@@ -216,7 +216,7 @@ async fn serve_inbound(
         running_bytes: 0,
         last_heard: Instant::now(),
         closing: inner.closing.subscribe(),
-        receive_state: InboundReceiveState::Open,
+        receive_state: InboundDrainPhase::Open,
     };
     let mut writer = stream.writer;
     let Err(end) = answering.run(&mut writer).await;
@@ -241,7 +241,7 @@ struct InboundPeerConnection<'a> {
     inner: &'a Arc<PeerTransportInner>,
     peer: Option<&'a PeerState>,
     remote: InboundPeerInfo,
-    newest: watch::FifoWatchReceiver<NewestPeerConnection>,
+    newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
     /// Requests in progress.
@@ -249,12 +249,12 @@ struct InboundPeerConnection<'a> {
     /// Bytes of their bodies.
     running_bytes: usize,
     last_heard: Instant,
-    closing: watch::FifoWatchReceiver<bool>,
-    receive_state: InboundReceiveState,
+    closing: watch::LatestValueReceiver<bool>,
+    receive_state: InboundDrainPhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum InboundReceiveState {
+enum InboundDrainPhase {
     /// More may come.
     Open,
     /// The peer was asked to stop sending: the requests in flight are the last.
@@ -272,20 +272,20 @@ impl InboundPeerConnection<'_> {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while self.can_start_request() && self.start_next_request().await? {}
-            if self.receive_state == InboundReceiveState::Done && self.running.is_empty() && self.outgoing.is_empty() {
+            if self.receive_state == InboundDrainPhase::Done && self.running.is_empty() && self.outgoing.is_empty() {
                 return Err(DisconnectReason::Drained);
             }
-            let listens = self.can_start_request() && self.receive_state != InboundReceiveState::Done;
+            let listens = self.can_start_request() && self.receive_state != InboundDrainPhase::Done;
             tokio::select! {
                 biased;
                 _changed = self.newest.changed() => self.check_not_superseded()?,
                 _now = tick.tick() => self.check_idle_timeout()?,
-                () = wait_for_close(&mut self.closing), if self.receive_state == InboundReceiveState::Open => self.send_go_away(),
+                () = wait_for_close(&mut self.closing), if self.receive_state == InboundDrainPhase::Open => self.send_go_away(),
                 written = self.outgoing.flush(writer), if !self.outgoing.is_empty() => written?,
                 Some(done) = self.running.next(), if self.can_buffer_responses() => {
                     // Other responses are often almost ready, and one write costs the same for all.
                     tokio::task::yield_now().await;
-                    self.finish_request(done);
+                    self.queue_completed_responses(done);
                 }
                 read = self.reader.fill_buffer(), if listens => self.on_read(read)?,
             }
@@ -307,14 +307,14 @@ impl InboundPeerConnection<'_> {
 
     /// Asks the peer to stop sending requests.
     fn send_go_away(&mut self) {
-        self.receive_state = InboundReceiveState::Last;
+        self.receive_state = InboundDrainPhase::Last;
         let (group, body) = (GroupId::default(), Bytes::new());
         self.outgoing.push(PeerFrame { kind: GO_AWAY, group, correlation: 0, body });
     }
 
     fn on_read(&mut self, read: io::Result<()>) -> Result<(), DisconnectReason> {
-        if self.receive_state == InboundReceiveState::Last && is_eof(&read) && self.reader.is_empty() {
-            self.receive_state = InboundReceiveState::Done;
+        if self.receive_state == InboundDrainPhase::Last && is_eof(&read) && self.reader.is_empty() {
+            self.receive_state = InboundDrainPhase::Done;
             return Ok(());
         }
         read?;
@@ -391,7 +391,7 @@ impl InboundPeerConnection<'_> {
     }
 
     /// Queues a response, and any others that are ready.
-    fn finish_request(&mut self, done: CompletedPeerRequest) {
+    fn queue_completed_responses(&mut self, done: CompletedPeerRequest) {
         let mut next = Some(done);
         while let Some(done) = next {
             self.running_bytes -= done.bytes;

@@ -139,7 +139,7 @@ impl PeerLink {
     }
 
     /// Accepts no more requests. Queued ones are still sent and answered.
-    pub(super) fn close(&self) {
+    pub(super) fn stop_accepting_requests(&self) {
         self.lock_state().open = false;
     }
 

@@ -75,7 +75,7 @@ use closing::DisconnectReason;
 use exchange::{GossipedAddress, PeerStatusMessage};
 use frame::{PeerRequestKind, PeerRequestRefusal};
 use hello::HandshakeInfo;
-pub(crate) use non_member::{CLIENT_PORT_MESSAGE, NonMemberRequestError};
+pub(crate) use non_member::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use peer::PeerHandle;
 use peer_state::PeerState;
 use refusal::ConnectionRefusal;
@@ -140,26 +140,26 @@ struct PeerTransportInner {
     net: Arc<dyn PeerNetwork>,
     token: ClusterToken,
     callbacks: TransportCallbacks,
-    peers: Mutex<BTreeMap<NodeId, PeerEntry>>,
+    peers: Mutex<BTreeMap<NodeId, PeerStateAndDialTask>>,
     /// The task that accepts connections.
     listening: Mutex<Vec<Task<()>>>,
     /// Accepted connections. `None` after the shutdown.
     tasks: Mutex<Option<Vec<Task<()>>>>,
     /// Whether this node is draining its inbound connections.
-    closing: watch::FifoWatchSender<bool>,
-    stop: watch::FifoWatchSender<Option<ConnectionRefusal>>,
+    closing: watch::LatestValueSender<bool>,
+    stop: watch::LatestValueSender<Option<ConnectionRefusal>>,
     /// The rejections already logged, and when each last occurred.
     logged_rejections: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// A peer and the task that keeps a connection to it.
-struct PeerEntry {
+struct PeerStateAndDialTask {
     state: Arc<PeerState>,
     task: Task<()>,
 }
 
 impl PeerTransportInner {
-    fn lock_peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerEntry>> {
+    fn lock_peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerStateAndDialTask>> {
         self.peers.lock().expect("no step under this lock panics")
     }
 
@@ -193,10 +193,10 @@ impl PeerTransportInner {
         }
     }
 
-    fn spawn_dialler(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> PeerEntry {
+    fn spawn_dialler(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> PeerStateAndDialTask {
         let state = Arc::new(PeerState::new(node, address.clone()));
         let keeping = outbound::maintain_connection(Arc::clone(self), Arc::clone(&state));
-        PeerEntry { state, task: runtime::spawn(keeping) }
+        PeerStateAndDialTask { state, task: runtime::spawn(keeping) }
     }
 
     fn take_inbound_tasks(&self) -> Vec<Task<()>> {
@@ -268,8 +268,8 @@ impl PeerTransport {
             peers: Mutex::default(),
             listening: Mutex::default(),
             tasks: Mutex::new(Some(Vec::new())),
-            closing: watch::FifoWatchSender::default(),
-            stop: watch::FifoWatchSender::default(),
+            closing: watch::LatestValueSender::default(),
+            stop: watch::LatestValueSender::default(),
             logged_rejections: Mutex::default(),
         });
         inner.lock_listener_tasks().push(runtime::spawn(inbound::accept_connections(Arc::clone(&inner), listener)));
@@ -311,7 +311,10 @@ impl PeerTransport {
     /// Returns all other nodes of the cluster, by id.
     pub(crate) fn peers(&self) -> Vec<PeerHandle> {
         let peers = self.inner.lock_peers();
-        let of = |dialled: &PeerEntry| PeerHandle { state: Arc::clone(&dialled.state), inner: Arc::clone(&self.inner) };
+        let of = |dialled: &PeerStateAndDialTask| PeerHandle {
+            state: Arc::clone(&dialled.state),
+            inner: Arc::clone(&self.inner),
+        };
         peers.values().map(of).collect()
     }
 
@@ -326,14 +329,14 @@ impl PeerTransport {
 
     /// Returns the panic of the listener task or of a task that dials a peer. A panic while serving one inbound
     /// connection affects nothing else.
-    pub(crate) fn task_panic_message(&self) -> Option<String> {
+    pub(crate) fn dead_background_task_error(&self) -> Option<String> {
         // The task of a peer goes on for as long as the peer is listed.
-        let lost = |dialled: &PeerEntry| {
+        let lost = |dialled: &PeerStateAndDialTask| {
             let node = dialled.state.node;
             dialled.task.is_finished().then(|| format!("the task that connects to {node} has exited"))
         };
         let lost = self.inner.lock_peers().values().find_map(lost);
-        lost.or_else(|| runtime::reap_finished_tasks(&mut self.inner.lock_listener_tasks()))
+        lost.or_else(|| runtime::reap_tasks_returning_panic(&mut self.inner.lock_listener_tasks()))
     }
 
     /// Resolves when a peer reports that this node must stop: its directory was replaced or rolled back.

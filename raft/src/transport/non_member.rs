@@ -16,7 +16,7 @@ use crate::sys::net::PeerAddress;
 pub(crate) const CLIENT_PORT_MESSAGE: &str = "is a node's HTTP port; use its peer address, as in its --advertise-peer";
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NonMemberRequestError {
+pub(crate) enum RequestToNonMemberError {
     #[error("the request to {address} was not sent: {why}")]
     NotSent { address: PeerAddress, why: String },
     /// The request was not sent, because the address speaks HTTP.
@@ -42,12 +42,12 @@ impl PeerTransport {
         address: &PeerAddress,
         kind: PeerRequestKind,
         body: Bytes,
-    ) -> Result<Bytes, NonMemberRequestError> {
+    ) -> Result<Bytes, RequestToNonMemberError> {
         let info = (self.inner.callbacks.handshake_info)();
         let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
         let places = std::slice::from_ref(address);
         let reached = connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await;
-        let not_sent = |why: String| NonMemberRequestError::NotSent { address: address.clone(), why };
+        let not_sent = |why: String| RequestToNonMemberError::NotSent { address: address.clone(), why };
         let (connection, theirs) = reached.map_err(|missed| not_sent_error(address, missed.cause))?;
         let node = theirs.member.map_or(NodeId::default(), |member| member.node);
         let (link, known) = (PeerLink::new(node), PeerState::new(node, address.clone()));
@@ -64,16 +64,19 @@ impl PeerTransport {
         match response {
             Some(Ok(response)) => Ok(response),
             Some(Err(PeerResponseError::Refused(refused))) => {
-                Err(NonMemberRequestError::Refused { address: address.clone(), refused })
+                Err(RequestToNonMemberError::Refused { address: address.clone(), refused })
             }
             Some(Err(PeerResponseError::Lost { .. })) | None => {
-                Err(NonMemberRequestError::Lost { address: address.clone() })
+                Err(RequestToNonMemberError::Lost { address: address.clone() })
             }
         }
     }
 
     /// Returns the self-description of the node at `address`.
-    pub(crate) async fn fetch_node_info(&self, address: &PeerAddress) -> Result<HandshakeInfo, NonMemberRequestError> {
+    pub(crate) async fn fetch_node_info(
+        &self,
+        address: &PeerAddress,
+    ) -> Result<HandshakeInfo, RequestToNonMemberError> {
         let info = (self.inner.callbacks.handshake_info)();
         let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
         let places = std::slice::from_ref(address);
@@ -84,17 +87,17 @@ impl PeerTransport {
     }
 }
 
-fn not_sent_error(address: &PeerAddress, end: DisconnectReason) -> NonMemberRequestError {
+fn not_sent_error(address: &PeerAddress, end: DisconnectReason) -> RequestToNonMemberError {
     let address = address.clone();
     match end {
         DisconnectReason::ClosedLocally(ConnectionRefusal { code: ConnectionRefusalCode::ClientPort, .. }) => {
-            NonMemberRequestError::ClientPort { address }
+            RequestToNonMemberError::ClientPort { address }
         }
         DisconnectReason::ClosedByPeer(refusal, _) | DisconnectReason::ClosedLocally(refusal) => {
-            NonMemberRequestError::HandshakeRejected { address, refusal }
+            RequestToNonMemberError::HandshakeRejected { address, refusal }
         }
         DisconnectReason::Lost(_) | DisconnectReason::Drained => {
-            NonMemberRequestError::NotSent { address, why: end.to_string() }
+            RequestToNonMemberError::NotSent { address, why: end.to_string() }
         }
     }
 }

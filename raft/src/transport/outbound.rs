@@ -15,9 +15,9 @@ use super::closing::{DisconnectReason, send_goodbye};
 use super::connect::{self, AuthenticatedStream, PeerConnectError};
 use super::exchange::{self, PeerStatusMessage};
 use super::frame::{FrameWriteBuffer, GO_AWAY, GOODBYE, PeerFrameReader, PeerRequestKind};
-use super::hello::{ClusterMemberId, ConnectionPurpose};
+use super::hello::{ClusterAndNodeId, ConnectionPurpose};
 use super::link::{PeerLink, PendingPeerResponse};
-use super::peer_state::{NewestPeerConnection, PeerState};
+use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime::{self, watch};
@@ -46,15 +46,15 @@ pub(super) async fn maintain_connection(inner: Arc<PeerTransportInner>, known: A
                     (inner.callbacks.on_peer_lost)(known.node);
                 }
                 // Report the loss now, not only after the next attempt fails.
-                known.mark_unreachable(&address, &cause);
+                known.record_failure_and_tell_if_new(&address, &cause);
                 (address, cause, true)
             }
             Err(PeerConnectError { address, cause }) => {
-                let is_news = known.mark_unreachable(&address, &cause);
+                let is_news = known.record_failure_and_tell_if_new(&address, &cause);
                 (address, cause, is_news)
             }
         };
-        report_disconnect(&inner, known.node, &address, &cause, is_news);
+        log_disconnect_maybe_stop_node(&inner, known.node, &address, &cause, is_news);
         let pause = reconnect_backoff(try_number);
         try_number = try_number.saturating_add(1);
         drop(timeout(pause, known.redial.notified()).await);
@@ -68,7 +68,7 @@ fn reconnect_backoff(try_number: u32) -> Duration {
 }
 
 /// Logs the end of a connection to `address`, and stops the node if a peer demands it.
-pub(super) fn report_disconnect(
+pub(super) fn log_disconnect_maybe_stop_node(
     inner: &PeerTransportInner,
     peer: NodeId,
     address: &PeerAddress,
@@ -117,7 +117,7 @@ pub(super) async fn serve_outbound(
         last_heard: Instant::now(),
         exchange: None,
         exchange_sent_at: Instant::now(),
-        send_state: OutboundSendState::Open,
+        send_state: OutboundDrainPhase::Open,
     };
     let mut writer = stream.writer;
     let Err(end) = asking.run(&mut writer).await;
@@ -131,20 +131,20 @@ struct OutboundPeerConnection<'a> {
     inner: &'a PeerTransportInner,
     peer: &'a PeerState,
     link: &'a PeerLink,
-    member: Option<ClusterMemberId>,
+    member: Option<ClusterAndNodeId>,
     boot: BootNumber,
-    newest: watch::FifoWatchReceiver<NewestPeerConnection>,
+    newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
     last_heard: Instant,
     /// The pending response to the last exchange.
     exchange: Option<PendingPeerResponse>,
     exchange_sent_at: Instant,
-    send_state: OutboundSendState,
+    send_state: OutboundDrainPhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum OutboundSendState {
+enum OutboundDrainPhase {
     /// More may come.
     Open,
     /// The acceptor wants no more: what is queued is the last.
@@ -168,16 +168,16 @@ impl OutboundPeerConnection<'_> {
                 self.link.drain_queue_into(&mut self.outgoing);
             }
             let idle = self.outgoing.is_empty();
-            if idle && self.send_state == OutboundSendState::Last {
+            if idle && self.send_state == OutboundDrainPhase::Last {
                 writer.shutdown().await?;
-                self.send_state = OutboundSendState::Done;
+                self.send_state = OutboundDrainPhase::Done;
             }
             tokio::select! {
                 biased;
                 _changed = self.newest.changed() => self.check_not_superseded()?,
-                _now = tick.tick() => self.on_tick()?,
+                _now = tick.tick() => self.check_idle_and_send_status()?,
                 written = self.outgoing.flush(writer), if !idle => written?,
-                read = self.reader.fill_buffer() => self.on_read(read)?,
+                read = self.reader.fill_buffer() => self.dispatch_received_frames(read)?,
                 () = self.link.wait_for_queued(), if idle => {}
                 response = await_exchange_response(&mut self.exchange) => self.on_exchange_response(response)?,
                 () = self.peer.exchange_now.notified(), if self.exchange.is_none() => self.send_status_exchange(),
@@ -185,8 +185,8 @@ impl OutboundPeerConnection<'_> {
         }
     }
 
-    fn on_read(&mut self, read: io::Result<()>) -> Result<(), DisconnectReason> {
-        if self.send_state == OutboundSendState::Done && is_eof(&read) && self.link.is_drained() {
+    fn dispatch_received_frames(&mut self, read: io::Result<()>) -> Result<(), DisconnectReason> {
+        if self.send_state == OutboundDrainPhase::Done && is_eof(&read) && self.link.is_drained() {
             return Err(DisconnectReason::Drained);
         }
         read?;
@@ -198,8 +198,8 @@ impl OutboundPeerConnection<'_> {
                     return Err(DisconnectReason::ClosedByPeer(ConnectionRefusal::decode(frame.body)?, self.member));
                 }
                 GO_AWAY => {
-                    self.link.close();
-                    self.send_state = self.send_state.max(OutboundSendState::Last);
+                    self.link.stop_accepting_requests();
+                    self.send_state = self.send_state.max(OutboundDrainPhase::Last);
                 }
                 _answer => self.link.deliver_response(frame)?,
             }
@@ -207,7 +207,7 @@ impl OutboundPeerConnection<'_> {
         Ok(())
     }
 
-    fn on_tick(&mut self) -> Result<(), DisconnectReason> {
+    fn check_idle_and_send_status(&mut self) -> Result<(), DisconnectReason> {
         if limits::PEER_SILENCE_MAX <= self.last_heard.elapsed() {
             return Err(idle_timeout_error(self.peer.node));
         }
@@ -219,7 +219,7 @@ impl OutboundPeerConnection<'_> {
 
     fn send_status_exchange(&mut self) {
         let mut own = (self.inner.callbacks.make_exchange)();
-        own.health.take_if(|_| !self.peer.reports_health());
+        own.health.take_if(|_| !self.peer.supports_health_reports());
         let asked = self.link.enqueue_request(PeerRequestKind::Exchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
         // The response is ignored: the peer may not know this kind of request.
@@ -254,7 +254,10 @@ async fn await_exchange_response(exchange: &mut Option<PendingPeerResponse>) -> 
 }
 
 /// Rejects a process that a newer boot has superseded, and a node that has left.
-pub(super) fn check_boot_is_current(boot: BootNumber, newest: NewestPeerConnection) -> Result<(), DisconnectReason> {
+pub(super) fn check_boot_is_current(
+    boot: BootNumber,
+    newest: PeerLatestBootAndConnectionId,
+) -> Result<(), DisconnectReason> {
     if newest.has_left {
         let text = "this node is no longer in the cluster's list";
         return Err(DisconnectReason::ClosedLocally(ConnectionRefusal::new(ConnectionRefusalCode::Stranger, text)));

@@ -59,7 +59,7 @@ impl PeerHandle {
     }
 
     /// Returns the round-trip time, once there are enough samples.
-    pub(crate) fn round_trip(&self) -> Option<Duration> {
+    pub(crate) fn min_recent_round_trip(&self) -> Option<Duration> {
         let round_trips = self.state.round_trips.lock().expect("no step below panics");
         round_trips.iter().min().copied().filter(|_| round_trips.len() == ROUND_TRIPS_KEPT)
     }
@@ -82,8 +82,8 @@ impl PeerHandle {
     }
 
     /// Whether its release sends health reports.
-    pub(crate) fn reports_health(&self) -> bool {
-        self.state.reports_health()
+    pub(crate) fn supports_health_reports(&self) -> bool {
+        self.state.supports_health_reports()
     }
 
     pub(crate) fn listed_address(&self) -> PeerAddress {
@@ -105,7 +105,7 @@ impl PeerHandle {
         let task = runtime::spawn(async move {
             let cause = outbound::serve_outbound(&inner, &known, &served, connection).await;
             drop(opened);
-            outbound::report_disconnect(&inner, node, &address, &cause, true);
+            outbound::log_disconnect_maybe_stop_node(&inner, node, &address, &cause, true);
         });
         Ok(SnapshotLink { link, task })
     }

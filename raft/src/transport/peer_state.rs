@@ -21,7 +21,7 @@ pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) link: PeerLink,
     /// Which process and connection of the peer is the newest. Older ones close.
-    pub(super) newest: watch::FifoWatchSender<NewestPeerConnection>,
+    pub(super) newest: watch::LatestValueSender<PeerLatestBootAndConnectionId>,
     /// Notified when the peer has just connected to us, so that we dial back at once.
     pub(super) redial: Notify,
     /// Notified when its address changes: attempts at the old addresses may hang.
@@ -30,7 +30,7 @@ pub(super) struct PeerState {
     pub(super) exchange_now: Notify,
     /// Since when there has been a connection to it.
     pub(super) connected: Mutex<Option<Instant>>,
-    addresses: Mutex<PeerAddresses>,
+    addresses: Mutex<KnownAddressesOfPeer>,
     /// How long the last exchanges took.
     pub(super) round_trips: Mutex<VecDeque<Duration>>,
     /// Why it cannot be reached, and since when.
@@ -41,7 +41,7 @@ pub(super) struct PeerState {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct NewestPeerConnection {
+pub(super) struct PeerLatestBootAndConnectionId {
     /// Its highest boot that was accepted.
     pub(super) boot: BootNumber,
     /// The newest connection that we accepted from it for requests.
@@ -57,7 +57,7 @@ pub struct UnreachableReason {
     pub why: String,
 }
 
-pub(super) struct PeerAddresses {
+pub(super) struct KnownAddressesOfPeer {
     pub(super) listed: PeerAddress,
     /// The address that its newest boot advertises, learnt directly or by gossip.
     advertised: Option<(BootNumber, PeerAddress)>,
@@ -83,12 +83,12 @@ impl PeerState {
         Self {
             node,
             link: PeerLink::new(node),
-            newest: watch::FifoWatchSender::default(),
+            newest: watch::LatestValueSender::default(),
             redial: Notify::new(),
             moved: Notify::new(),
             exchange_now: Notify::new(),
             connected: Mutex::default(),
-            addresses: Mutex::new(PeerAddresses { listed, advertised: None, announced: None }),
+            addresses: Mutex::new(KnownAddressesOfPeer { listed, advertised: None, announced: None }),
             round_trips: Mutex::default(),
             last_failure: Mutex::default(),
             origin: Instant::now(),
@@ -96,7 +96,7 @@ impl PeerState {
         }
     }
 
-    pub(super) fn lock_addresses(&self) -> MutexGuard<'_, PeerAddresses> {
+    pub(super) fn lock_addresses(&self) -> MutexGuard<'_, KnownAddressesOfPeer> {
         self.addresses.lock().expect("no step below panics")
     }
 
@@ -130,7 +130,7 @@ impl PeerState {
     }
 
     /// Whether its release has [`NodeHealthReport`](super::exchange::NodeHealthReport) in exchanges.
-    pub(super) fn reports_health(&self) -> bool {
+    pub(super) fn supports_health_reports(&self) -> bool {
         let release = self.lock_addresses().announced.as_ref().and_then(|it| ReleaseVersion::parse(&it.build));
         Some(ReleaseVersion::V0_3) <= release
     }
@@ -144,7 +144,7 @@ impl PeerState {
     }
 
     /// Records that it is unreachable at `address`; returns whether that is a change.
-    pub(super) fn mark_unreachable(&self, address: &PeerAddress, end: &DisconnectReason) -> bool {
+    pub(super) fn record_failure_and_tell_if_new(&self, address: &PeerAddress, end: &DisconnectReason) -> bool {
         let mut missed = self.lock_last_failure();
         let now = format!("{address}: {end}");
         let is_news = missed.as_ref().is_none_or(|(_, before)| *before != now);

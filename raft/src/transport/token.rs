@@ -99,7 +99,7 @@ impl HandshakeTranscript {
         HandshakeMessage::Proof { nonce, mac }
     }
 
-    pub(super) fn acceptor_seal(&self) -> HandshakeMessage {
+    pub(super) fn acceptor_mac_message(&self) -> HandshakeMessage {
         HandshakeMessage::Seal(self.mac_with_nonce(&[], HandshakeSide::Acceptor).finalize().into_bytes().into())
     }
 

@@ -26,8 +26,8 @@ use steadfast_codec::types::GroupId;
 
 use super::LogEntry;
 use super::batch::{HEADER_BYTES, SegmentId, WalBatchHeader};
-use super::index::{WalBatchOffset, WalIndex};
-use super::record::find_entries;
+use super::index::{WalIndex, WalSegmentAndOffset};
+use super::record::collect_group_entries;
 use super::segment::LiveWalSegment;
 
 /// What the log holds, and the files that hold it.
@@ -37,12 +37,12 @@ pub(super) struct WalIndexAndSegments {
     /// The segments in use, oldest first.
     pub(super) live: BTreeMap<SegmentId, Arc<LiveWalSegment>>,
     /// A batch of relocated entries, until it is written.
-    pub(super) relocating: Option<(WalBatchOffset, Bytes)>,
+    pub(super) relocating: Option<(WalSegmentAndOffset, Bytes)>,
 }
 
 #[derive(Debug)]
 pub(super) struct WalReadLocation {
-    at: WalBatchOffset,
+    at: WalSegmentAndOffset,
     live: Arc<LiveWalSegment>,
     /// The batch there, if it is not in the file yet.
     relocating: Option<Bytes>,
@@ -90,7 +90,7 @@ pub(super) fn read_entries(
         while piece.next < end {
             let mut here = Vec::new();
             let payload = batches.next_payload()?;
-            find_entries(&payload, group, &mut here).ok_or_else(|| batches.corruption_error())?;
+            collect_group_entries(&payload, group, &mut here).ok_or_else(|| batches.corruption_error())?;
             here.retain(|entry| (piece.next..end).contains(&entry.position.index));
             for entry in here {
                 if entry.position.index != piece.next {
@@ -127,7 +127,7 @@ impl WalReadProgress {
 
 pub(super) struct SegmentBatchReader<'a> {
     live: &'a LiveWalSegment,
-    at: WalBatchOffset,
+    at: WalSegmentAndOffset,
     /// What was read last, and from which offset on.
     window: Bytes,
     window_offset: u64,
@@ -140,7 +140,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     pub(super) fn next_payload(&mut self) -> io::Result<Bytes> {
-        let (secret, WalBatchOffset { segment, offset }) = (self.live.secret, self.at);
+        let (secret, WalSegmentAndOffset { segment, offset }) = (self.live.secret, self.at);
         let head = self.read_bytes(HEADER_BYTES)?;
         let header = WalBatchHeader::parse_unverified(&head).filter(|header| {
             (header.segment, header.offset) == (segment, offset) && WalBatchHeader::has_valid_checksum(&head, secret)
@@ -166,7 +166,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     fn corruption_error(&self) -> io::Error {
-        let WalBatchOffset { segment, offset } = self.at;
+        let WalSegmentAndOffset { segment, offset } = self.at;
         let path = self.live.file.path.display();
         let what = format!("segment {} in {path} is damaged at or before {offset}", segment.0);
         io::Error::new(io::ErrorKind::InvalidData, what)

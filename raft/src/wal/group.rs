@@ -10,10 +10,10 @@ use steadfast_codec::types::{GroupId, LogPosition, Vote, WalSequence};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::archive::{self, WalIndexAndSegments};
-use super::group_cache::{GroupLogCache, LogCacheLookup, LogCachesByGroup, lock_ignoring_poison, split_by_bytes};
+use super::group_cache::{GroupLogCache, LogCacheLookup, LogCachesByGroup, lock_or_panic, split_by_bytes};
 use super::index::{SnapshotCoverage, index_after};
 use super::record::WalRecord;
-use super::space::{AppendOrigin, GroupsDueForSnapshot, WalFullError, WalGauges, WalReservation, WalStats};
+use super::space::{AppendOrigin, GroupsDueForSnapshot, WalFullError, WalReservation, WalSharedCounters, WalStats};
 use super::writer::{WalWriterRequest, WalWriterWakeup};
 use super::{GroupLogStatus, LogEntry, SyncCallback, WalClosedError};
 use crate::mutant::Mutant;
@@ -44,8 +44,8 @@ pub(super) struct WalShared {
     pub(super) caches: Arc<LogCachesByGroup>,
     pub(super) queue: mpsc::Sender<WalWriterRequest>,
     pub(super) wakeup: Arc<WalWriterWakeup>,
-    pub(super) gauges: Arc<WalGauges>,
-    pub(super) pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
+    pub(super) gauges: Arc<WalSharedCounters>,
+    pub(super) pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
     pub(super) append_bytes_max: usize,
     pub(super) archive: Arc<Mutex<WalIndexAndSegments>>,
     /// Where old entries are read, and the limit on concurrent reads.
@@ -60,14 +60,14 @@ impl Wal {
 
     /// Returns the log of `group`, which is empty if the group is new.
     pub(crate) fn group_log(&self, group: GroupId) -> GroupLog {
-        let mut caches = lock_ignoring_poison(&self.shared.caches);
+        let mut caches = lock_or_panic(&self.shared.caches);
         let cache = Arc::clone(caches.entry(group).or_default());
         GroupLog { shared: Arc::clone(&self.shared), id: group, cache }
     }
 
     /// Returns the groups found at startup or requested since, in order.
     pub(crate) fn group_ids(&self) -> Vec<GroupId> {
-        lock_ignoring_poison(&self.shared.caches).keys().copied().collect()
+        lock_or_panic(&self.shared.caches).keys().copied().collect()
     }
 
     /// Drops everything of `group` except its vote, which must outlive it: a replica never votes twice in a term,
@@ -97,12 +97,12 @@ impl Wal {
 
     /// Reserves space for `bytes` of entries from a leader. Call it before Raft sees them, and keep the reservation
     /// until they are appended. Requests without entries need none. On error the request must not reach Raft.
-    pub(crate) fn reserve_for_append(&self, bytes: u64) -> Result<WalReservation, WalFullError> {
+    pub(crate) fn reserve_for_follower_append(&self, bytes: u64) -> Result<WalReservation, WalFullError> {
         self.shared.reserve(AppendOrigin::Leader, bytes)
     }
 
     /// Watches which groups should snapshot now.
-    pub(crate) fn watch_snapshot_demand(&self) -> watch::FifoWatchReceiver<GroupsDueForSnapshot> {
+    pub(crate) fn watch_snapshot_demand(&self) -> watch::LatestValueReceiver<GroupsDueForSnapshot> {
         self.shared.pressure.clone()
     }
 
@@ -121,7 +121,7 @@ impl Wal {
     }
 
     /// Returns the histogram of sync durations, in seconds. Clones share it.
-    pub(crate) fn sync_seconds(&self) -> &Histogram {
+    pub(crate) fn fsync_latency_histogram(&self) -> &Histogram {
         &self.shared.gauges.sync_seconds
     }
 
@@ -156,7 +156,7 @@ impl WalShared {
 
 impl GroupLog {
     fn lock_cache(&self) -> MutexGuard<'_, GroupLogCache> {
-        lock_ignoring_poison(&self.cache)
+        lock_or_panic(&self.cache)
     }
 
     /// Returns all but the entries, as of the last change.
@@ -189,7 +189,7 @@ impl GroupLog {
             let entries = self.shared.thread.run::<_, io::Error, _>(read).await?;
             drop(turn);
             let cache = self.lock_cache();
-            match cache.still_contains(&entries, cuts) {
+            match cache.recheck_unless_truncated(&entries, cuts) {
                 Some(true) if !entries.is_empty() => return Ok(entries),
                 // The entries were purged or replaced meanwhile: retry.
                 None => {}
@@ -301,7 +301,7 @@ impl GroupLog {
     /// # Errors
     ///
     /// [`WalClosedError`] if the writer has stopped.
-    pub(crate) async fn record_snapshot(
+    pub(crate) async fn note_snapshot_index_and_size(
         &self,
         snapshot: Option<LogPosition>,
         bytes: u64,
@@ -315,7 +315,7 @@ impl GroupLog {
     /// Returns whether the log continues after `snapshot` without a gap (an empty log does, and so does one that ends
     /// before it), so that the two together are a complete state. Without a snapshot: whether the log still begins with
     /// the group's first entry.
-    pub(crate) fn continues_after(&self, snapshot: Option<LogPosition>) -> bool {
+    pub(crate) fn has_no_gap_after_snapshot(&self, snapshot: Option<LogPosition>) -> bool {
         self.lock_cache().summary.state.start <= index_after(snapshot)
     }
 
@@ -330,8 +330,8 @@ impl GroupLog {
     /// # Panics
     ///
     /// If the log does not follow `snapshot`.
-    pub(crate) async fn start_from_snapshot(&self, snapshot: Option<LogPosition>) -> Result<(), WalClosedError> {
-        assert!(self.continues_after(snapshot), "{}: a log with a gap after {snapshot:?}", self.id);
+    pub(crate) async fn reconcile_with_snapshot(&self, snapshot: Option<LogPosition>) -> Result<(), WalClosedError> {
+        assert!(self.has_no_gap_after_snapshot(snapshot), "{}: a log with a gap after {snapshot:?}", self.id);
         let (rewinds, there) = {
             let cache = self.lock_cache();
             let there = snapshot.and_then(|snapshot| cache.summary.position_at(snapshot.index));
@@ -351,8 +351,8 @@ impl GroupLog {
     async fn submit_record(&self, record: WalRecord, done: Option<SyncCallback>) -> Result<(), WalClosedError> {
         let Ok(permit) = self.shared.queue.reserve().await else { return Err(WalClosedError) };
         let mut cache = self.lock_cache();
-        self.shared.gauges.record_enqueued(record.encoded_bytes_max());
-        let change = cache.apply(self.id, &record, &self.shared.gauges);
+        self.shared.gauges.add_queued_bytes(record.encoded_bytes_max());
+        let change = cache.apply_returning_change_number(self.id, &record, &self.shared.gauges);
         let is_awaited = done.is_some();
         permit.send(WalWriterRequest::Record(record, change, done));
         drop(cache);

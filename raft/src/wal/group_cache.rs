@@ -9,14 +9,14 @@ use steadfast_codec::types::GroupId;
 use super::LogEntry;
 use super::index::GroupLogSummary;
 use super::record::{WalRecord, entry_bytes};
-use super::space::{EntryMemoryGuard, WalGauges};
+use super::space::{EntryMemoryGuard, WalSharedCounters};
 
 /// Newest parts that are checked before a full search.
 const NEWEST_PARTS: usize = 4;
 
 pub(super) type LogCachesByGroup = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
 
-pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_or_panic<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics in the middle of a change")
 }
 
@@ -71,7 +71,12 @@ impl GroupLogCache {
     /// # Panics
     ///
     /// If it does not fit: the caller would leave a hole in the log.
-    pub(super) fn apply(&mut self, id: GroupId, record: &WalRecord, gauges: &Arc<WalGauges>) -> u64 {
+    pub(super) fn apply_returning_change_number(
+        &mut self,
+        id: GroupId,
+        record: &WalRecord,
+        gauges: &Arc<WalSharedCounters>,
+    ) -> u64 {
         let next = self.summary.state.next;
         let fits = self.summary.apply(record);
         let state = self.summary.state;
@@ -108,7 +113,7 @@ impl GroupLogCache {
     }
 
     /// Forgets entries that are on disk: those of the change with this number, and of all before it.
-    pub(super) fn evict_through(&mut self, change: u64) {
+    pub(super) fn evict_through_change_number(&mut self, change: u64) {
         while self.parts.front().is_some_and(|part| part.change <= change) {
             self.parts.pop_front();
         }
@@ -142,7 +147,7 @@ impl GroupLogCache {
     }
 
     /// Returns whether `entries`, read from disk at this truncation count, are still in the log.
-    pub(super) fn still_contains(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
+    pub(super) fn recheck_unless_truncated(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
         // After a truncation they may have been replaced.
         (self.truncations == cuts).then(|| {
             let mut positions = entries.iter().map(|entry| entry.position);

@@ -17,7 +17,7 @@ use super::{GroupLogStatus, LogEntry};
 pub(super) struct WalRecordMismatch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WalBatchOffset {
+pub(super) struct WalSegmentAndOffset {
     pub(super) segment: SegmentId,
     /// The offset in it, in bytes.
     pub(super) offset: u64,
@@ -103,10 +103,10 @@ impl GroupLogSummary {
     pub(super) fn apply(&mut self, record: &WalRecord) -> Result<(), WalRecordMismatch> {
         self.state.apply(record)?;
         match record {
-            WalRecord::Append(_, entries) => self.push_entries(entries),
+            WalRecord::Append(_, entries) => self.record_term_boundaries(entries),
             WalRecord::Replace(_, _, entries) => {
                 self.terms.clear();
-                self.push_entries(entries);
+                self.record_term_boundaries(entries);
             }
             WalRecord::Truncate(..) => {
                 while self.terms.back().is_some_and(|(first, _)| self.state.next <= *first) {
@@ -124,7 +124,7 @@ impl GroupLogSummary {
         Ok(())
     }
 
-    fn push_entries(&mut self, entries: &[LogEntry]) {
+    fn record_term_boundaries(&mut self, entries: &[LogEntry]) {
         for LogEntry { position, .. } in entries {
             if self.terms.back().is_none_or(|(_, term)| *term != position.term) {
                 self.terms.push_back((position.index, position.term));
@@ -159,7 +159,7 @@ struct WalEntryRun {
     /// The index of the first.
     first: u64,
     /// The batch of the first. The others are in it or in later batches.
-    at: WalBatchOffset,
+    at: WalSegmentAndOffset,
     /// How many bytes the group had appended before them.
     before_bytes: u64,
 }
@@ -191,7 +191,7 @@ pub(super) struct GroupLogIndex {
 }
 
 impl GroupLogIndex {
-    fn apply(&mut self, record: &WalRecord, at: WalBatchOffset) -> Result<(), WalRecordMismatch> {
+    fn apply(&mut self, record: &WalRecord, at: WalSegmentAndOffset) -> Result<(), WalRecordMismatch> {
         let state = self.summary.state;
         self.summary.apply(record)?;
         match record {
@@ -199,13 +199,13 @@ impl GroupLogIndex {
             WalRecord::Replace(_, _, entries) => {
                 self.clear();
                 self.push_entries(entries, at);
-                self.recount_since_snapshot();
+                self.recount_bytes_since_snapshot();
             }
             WalRecord::Truncate(..) if self.summary.state.next < state.next => {
                 self.bytes = self.bytes_before(self.summary.state.next, state.next);
                 self.trim_runs();
                 self.is_truncated = true;
-                self.recount_since_snapshot();
+                self.recount_bytes_since_snapshot();
             }
             WalRecord::Purge(..) | WalRecord::Floor(..) => self.trim_runs(),
             WalRecord::Reset(..) | WalRecord::Drop(_) => {
@@ -224,7 +224,7 @@ impl GroupLogIndex {
         Ok(())
     }
 
-    fn push_entries(&mut self, entries: &[LogEntry], at: WalBatchOffset) {
+    fn push_entries(&mut self, entries: &[LogEntry], at: WalSegmentAndOffset) {
         let goes_on = self.runs.back().is_some_and(|last| {
             last.at.segment == at.segment && at.offset < last.at.offset + limits::LOG_INDEX_SPAN_BYTES
         });
@@ -257,7 +257,7 @@ impl GroupLogIndex {
     }
 
     /// Counts what the newest snapshot does not cover.
-    fn recount_since_snapshot(&mut self) {
+    fn recount_bytes_since_snapshot(&mut self) {
         let next = self.summary.state.next;
         self.bytes_since_snapshot =
             self.snapshot.map_or(0, |saved| self.bytes - self.bytes_before(saved.next.min(next), next));
@@ -289,7 +289,7 @@ impl GroupLogIndex {
     }
 
     /// Returns whether exactly the expected entries are present.
-    fn is_complete(&self) -> bool {
+    fn has_locations_for_all_entries(&self) -> bool {
         let GroupLogMetadata { start, next, .. } = self.summary.state;
         match self.runs.front() {
             Some(run) => run.first <= start && start < next,
@@ -298,7 +298,7 @@ impl GroupLogIndex {
     }
 
     /// Returns where to start reading for entry `index`, and up to which index to continue from there.
-    pub(super) fn locate(&self, index: u64) -> Option<(WalBatchOffset, u64)> {
+    pub(super) fn locate(&self, index: u64) -> Option<(WalSegmentAndOffset, u64)> {
         let GroupLogMetadata { start, next, .. } = self.summary.state;
         if !(start..next).contains(&index) {
             return None;
@@ -321,7 +321,7 @@ pub(super) struct WalIndex {
 
 impl WalIndex {
     /// Applies a record of the batch `at`.
-    pub(super) fn apply(&mut self, record: &WalRecord, at: WalBatchOffset) -> Result<(), WalRecordMismatch> {
+    pub(super) fn apply(&mut self, record: &WalRecord, at: WalSegmentAndOffset) -> Result<(), WalRecordMismatch> {
         match record.group() {
             Some(group) => self.groups.entry(group).or_default().apply(record, at),
             None => Ok(()),
@@ -331,7 +331,7 @@ impl WalIndex {
     pub(super) fn record_snapshot(&mut self, group: GroupId, saved: SnapshotCoverage) {
         let holding = self.groups.entry(group).or_default();
         holding.snapshot = Some(saved);
-        holding.recount_since_snapshot();
+        holding.recount_bytes_since_snapshot();
     }
 
     /// Returns how much the newest snapshots of all groups hold. `None` while some are not known.
@@ -350,6 +350,6 @@ impl WalIndex {
     }
 
     pub(super) fn first_incomplete_group(&self) -> Option<GroupId> {
-        self.groups.iter().find(|(_, holding)| !holding.is_complete()).map(|(group, _)| *group)
+        self.groups.iter().find(|(_, holding)| !holding.has_locations_for_all_entries()).map(|(group, _)| *group)
     }
 }

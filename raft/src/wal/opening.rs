@@ -10,14 +10,14 @@ use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, WalS
 use tokio::sync::{Semaphore, mpsc};
 
 use super::archive::{self, WalIndexAndSegments};
-use super::batch::{BLOCK_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_head_seed};
+use super::batch::{BLOCK_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_segment_checksum_seed};
 use super::group::{Wal, WalShared};
 use super::group_cache::{GroupLogCache, LogCachesByGroup};
 use super::recovery::{LastValidWalBatch, WalRecovery, read_whole_file};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_segment_file};
-use super::space::{GroupsDueForSnapshot, WalGauges, WalSegmentCountLimits};
-use super::tail::WalTail;
+use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters};
+use super::tail::WalSegmentAppender;
 use super::writer::WalWriter;
 use super::{GroupLogStatus, LogEntry, WalConfig, WalDirectoryAndIdentity, WalError, WalOpenMode};
 use crate::sys::disk::{Disk, DiskIoThreadMode};
@@ -53,11 +53,15 @@ pub(crate) fn open_wal(
         WalOpenMode::Create => create_empty(place, config, align)?,
         WalOpenMode::Reopen => recover_existing(place, config, align)?,
     };
-    let pressure = tail.publish_space().map_err(failed("examine"))?;
-    Ok(create_wal_and_writer(tail, pressure, place.disk.blocking_thread()))
+    let pressure = tail.update_gauges_get_snapshot_due().map_err(failed("examine"))?;
+    Ok(create_wal_and_writer(tail, pressure, place.disk.io_thread_mode()))
 }
 
-fn create_wal_and_writer(tail: WalTail, pressure: GroupsDueForSnapshot, thread: DiskIoThreadMode) -> (Wal, WalWriter) {
+fn create_wal_and_writer(
+    tail: WalSegmentAppender,
+    pressure: GroupsDueForSnapshot,
+    thread: DiskIoThreadMode,
+) -> (Wal, WalWriter) {
     let (queue, queued) = mpsc::channel(limits::LOG_QUEUE_MAX);
     let (pressure, watched) = watch::channel(pressure);
     let caches = {
@@ -83,12 +87,16 @@ fn create_wal_and_writer(tail: WalTail, pressure: GroupsDueForSnapshot, thread: 
     (wal, writer)
 }
 
-fn create_empty(place: &WalDirectoryAndIdentity, config: WalConfig, align: usize) -> Result<WalTail, WalError> {
+fn create_empty(
+    place: &WalDirectoryAndIdentity,
+    config: WalConfig,
+    align: usize,
+) -> Result<WalSegmentAppender, WalError> {
     let directory = place.directory.clone();
     for path in place.disk.list(&directory).map_err(map_io_error("list", &directory))? {
         let bytes = read_whole_file(&open_segment_file(place, path.clone())?)?;
         let head = WalBatchHeader::parse_unverified(&bytes).filter(|_| {
-            read_head_seed(&bytes).is_some_and(|secret| WalBatchHeader::has_valid_checksum(&bytes, secret))
+            read_segment_checksum_seed(&bytes).is_some_and(|secret| WalBatchHeader::has_valid_checksum(&bytes, secret))
         });
         let beyond = bytes.iter().skip(BLOCK_BYTES).any(|&byte| byte != 0);
         if beyond || head.is_some_and(|head| head.sequence != WalSequence(1)) {
@@ -105,11 +113,15 @@ fn create_empty(place: &WalDirectoryAndIdentity, config: WalConfig, align: usize
     let live = Arc::new(LiveWalSegment { file, secret });
     let mut tail = new_tail(place, config, align, segments, WalIndexAndSegments::default(), live);
     tail.begin_segment(SegmentId(1)).map_err(map_io_error("create a log in", &directory))?;
-    tail.sync().map_err(map_io_error("sync", &directory))?;
+    tail.fsync_and_retire_old_segments().map_err(map_io_error("sync", &directory))?;
     Ok(tail)
 }
 
-fn recover_existing(place: &WalDirectoryAndIdentity, config: WalConfig, align: usize) -> Result<WalTail, WalError> {
+fn recover_existing(
+    place: &WalDirectoryAndIdentity,
+    config: WalConfig,
+    align: usize,
+) -> Result<WalSegmentAppender, WalError> {
     let mut recovery = WalRecovery::read_segment_heads(place)?;
     let (index, end) = recovery.replay_all_segments()?;
     recovery.check_no_synced_batch_lost(&end)?;
@@ -117,7 +129,7 @@ fn recover_existing(place: &WalDirectoryAndIdentity, config: WalConfig, align: u
         return Err(WalError::Restored { boot: place.boot, last: end.header.boot });
     }
     recovery.rewrite_unsynced(&end)?;
-    let (live, segments) = recovery.into_segments(&end, config)?;
+    let (live, segments) = recovery.into_live_segments_and_pool(&end, config)?;
     let last = Arc::clone(&live[&end.header.segment]);
     let archive = WalIndexAndSegments { index, live, relocating: None };
     let mut tail = new_tail(place, config, align, segments, archive, last);
@@ -125,18 +137,18 @@ fn recover_existing(place: &WalDirectoryAndIdentity, config: WalConfig, align: u
     (tail.segment, tail.offset) = (header.segment, header.offset + header.disk_bytes());
     (tail.sequence, tail.synced) = (header.sequence, header.sequence);
     tail.next_seed = next_seed;
-    write_boot_marker(&mut tail).map_err(map_io_error("resume the log in", &place.directory))?;
+    write_first_batch_after_boot(&mut tail).map_err(map_io_error("resume the log in", &place.directory))?;
     Ok(tail)
 }
 
 /// Writes and syncs a batch under the new boot: a marker or, if that does not fit, the next head.
-fn write_boot_marker(tail: &mut WalTail) -> io::Result<()> {
+fn write_first_batch_after_boot(tail: &mut WalSegmentAppender) -> io::Result<()> {
     if tail.fits_in_segment(HEADER_BYTES) && tail.offset.is_multiple_of(tail.align as u64) {
         tail.write_sync_marker()?;
     } else {
         tail.rotate_segment()?;
     }
-    tail.sync()
+    tail.fsync_and_retire_old_segments()
 }
 
 /// Returns the tail of a log without batches.
@@ -148,8 +160,8 @@ fn new_tail(
     segments: SegmentFilePool,
     archive: WalIndexAndSegments,
     live: Arc<LiveWalSegment>,
-) -> WalTail {
-    WalTail {
+) -> WalSegmentAppender {
+    WalSegmentAppender {
         id: place.id,
         boot: place.boot,
         config,
@@ -157,7 +169,7 @@ fn new_tail(
         segments,
         archive: Arc::new(Mutex::new(archive)),
         limits: WalSegmentCountLimits::new(&config),
-        gauges: Arc::new(WalGauges::new(&config, 2 * align as u64)),
+        gauges: Arc::new(WalSharedCounters::new(&config, 2 * align as u64)),
         segment: SegmentId(0),
         live,
         offset: 0,
@@ -186,7 +198,7 @@ impl ReadOnlyWal {
         let mut recovery = WalRecovery::read_segment_heads(&place)?;
         let (index, end) = recovery.replay_all_segments()?;
         recovery.check_no_synced_batch_lost(&end)?;
-        let (live, _unused) = recovery.partition_files(&end);
+        let (live, _unused) = recovery.split_live_and_unused_files(&end);
         Ok(Self { archive: Mutex::new(WalIndexAndSegments { index, live, relocating: None }) })
     }
 

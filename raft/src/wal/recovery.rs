@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::WalSequence;
-use steadfast_codec::{ByteSource, LittleEndian};
+use steadfast_codec::{ByteSource, LittleEndianSinkOrSource};
 
-use super::batch::{BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, MAGIC, SegmentId, VERSION, WalBatchHeader, read_head_seed};
-use super::index::{WalBatchOffset, WalIndex};
+use super::batch::{
+    BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, MAGIC, SegmentId, VERSION, WalBatchHeader, read_segment_checksum_seed,
+};
+use super::index::{WalIndex, WalSegmentAndOffset};
 use super::record::{WalRecord, decode_records};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, map_io_error, open_segment_file};
@@ -30,8 +32,8 @@ struct RecoveredBatch {
 
 impl RecoveredBatch {
     /// Returns the length of the segment that this is the head of, in bytes.
-    fn segment_bytes(&self) -> Option<u64> {
-        LittleEndian(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
+    fn declared_segment_size(&self) -> Option<u64> {
+        LittleEndianSinkOrSource(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
     }
 }
 
@@ -97,7 +99,8 @@ impl<'a> WalRecovery<'a> {
         if bytes.starts_with(&MAGIC) && bytes.get(MAGIC.len()).is_some_and(|&v| v != VERSION) {
             return Err(WalError::Version { path: file.path, found: bytes[MAGIC.len()] });
         }
-        let secret = read_head_seed(&bytes).filter(|&secret| WalBatchHeader::has_valid_checksum(&bytes, secret));
+        let secret =
+            read_segment_checksum_seed(&bytes).filter(|&secret| WalBatchHeader::has_valid_checksum(&bytes, secret));
         if let (Some(secret), Some(header)) = (secret, WalBatchHeader::parse_unverified(&bytes)) {
             if header.directory != self.location.id {
                 let (found, expected) = (header.directory, self.location.id);
@@ -155,14 +158,14 @@ impl<'a> WalRecovery<'a> {
             self.scan_for_headers(file, &bytes, last.sequence);
             let batches = self.read_batch_chain(segment, &bytes);
             let head = batches.first().expect("its head verifies");
-            if head.segment_bytes() != Some(self.files[file].bytes) {
+            if head.declared_segment_size() != Some(self.files[file].bytes) {
                 let path = self.files[file].path.display();
                 return Err(self.corruption_error(format!("{path} does not have its original length")));
             }
             if end.as_ref().is_some_and(|end| !end.is_followed_by(&head.header, self.secrets[&segment])) {
                 return Err(self.corruption_error(format!("batches before segment {} are gone", segment.0)));
             }
-            let next_seed = self.replay_segment(&mut index, &batches, end.is_none())?;
+            let next_seed = self.replay_returning_next_seed(&mut index, &batches, end.is_none())?;
             let header = batches.last().expect("there is the head").header;
             end = Some(LastValidWalBatch { header, next_seed });
             if segment == highest {
@@ -178,7 +181,7 @@ impl<'a> WalRecovery<'a> {
     }
 
     /// Replays a segment's records. Returns the seed announced by its closing batch.
-    fn replay_segment(
+    fn replay_returning_next_seed(
         &self,
         index: &mut WalIndex,
         batches: &[RecoveredBatch],
@@ -187,7 +190,7 @@ impl<'a> WalRecovery<'a> {
         let mut announced = None;
         for batch in batches {
             let WalBatchHeader { segment, offset, sequence, .. } = batch.header;
-            let at = WalBatchOffset { segment, offset };
+            let at = WalSegmentAndOffset { segment, offset };
             let skip = if offset == 0 { HEAD_BYTES } else { 0 };
             let read = (skip <= batch.payload.len()).then(|| batch.payload.slice(skip..));
             let read = read.as_ref().and_then(decode_records);
@@ -274,7 +277,7 @@ impl<'a> WalRecovery<'a> {
     }
 
     /// Sorts the files into live and reusable ones.
-    pub(super) fn partition_files(
+    pub(super) fn split_live_and_unused_files(
         self,
         end: &LastValidWalBatch,
     ) -> (BTreeMap<SegmentId, Arc<LiveWalSegment>>, Vec<SegmentFile>) {
@@ -295,14 +298,14 @@ impl<'a> WalRecovery<'a> {
     }
 
     /// Takes the files into use, or makes them ready for it.
-    pub(super) fn into_segments(
+    pub(super) fn into_live_segments_and_pool(
         self,
         end: &LastValidWalBatch,
         config: WalConfig,
     ) -> Result<(BTreeMap<SegmentId, Arc<LiveWalSegment>>, SegmentFilePool), WalError> {
         let WalDirectoryAndIdentity { disk, directory, .. } = self.location;
         let mut segments = SegmentFilePool::new(Arc::clone(disk), directory, config.segment_bytes);
-        let (live, unused) = self.partition_files(end);
+        let (live, unused) = self.split_live_and_unused_files(end);
         segments.retire_segments(Vec::new(), live.len()).map_err(map_io_error("keep", directory))?;
         for file in unused {
             let path = file.path.clone();

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::secret::ChecksumSeed;
 use super::{WalDirectoryAndIdentity, WalError};
-use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_transient};
+use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_disk_full_or_out_of_fds};
 
 #[derive(Debug)]
 pub(super) struct SegmentFile {
@@ -75,7 +75,7 @@ impl SegmentFilePool {
     }
 
     /// Returns the bytes of all these files.
-    pub(super) fn disk_bytes(&self) -> u64 {
+    pub(super) fn non_live_file_bytes(&self) -> u64 {
         let lent = self.retired.iter().map(|live| live.file.bytes);
         let free = self.free.iter().map(|file| file.bytes);
         lent.chain(free).sum::<u64>() + self.filling.as_ref().map_or(0, |file| file.filled)
@@ -94,7 +94,7 @@ impl SegmentFilePool {
         Ok(self.space.free_bytes.saturating_add(filled) / self.segment_bytes)
     }
 
-    pub(super) fn invalidate_free_space(&mut self) {
+    pub(super) fn invalidate_cached_free_space(&mut self) {
         self.measured_at = None;
     }
 
@@ -102,10 +102,10 @@ impl SegmentFilePool {
     /// call may be retried.
     pub(super) fn take_file(&mut self) -> io::Result<SegmentFile> {
         loop {
-            self.reclaim_unread()?;
+            self.recycle_unreferenced_retired()?;
             match self.free.pop() {
                 Some(file) => return Ok(file),
-                None => self.zero_fill_step()?,
+                None => self.zero_fill_or_discard_if_full()?,
             }
         }
     }
@@ -115,11 +115,11 @@ impl SegmentFilePool {
     pub(super) fn retire_segments(&mut self, unneeded: Vec<Arc<LiveWalSegment>>, live: usize) -> io::Result<()> {
         self.free_max = limits::SEGMENTS_FREE_MAX.max(live / limits::SEGMENTS_FREE_DIVISOR);
         self.retired.extend(unneeded);
-        self.reclaim_unread()
+        self.recycle_unreferenced_retired()
     }
 
     /// Recycles the files that no longer have readers.
-    fn reclaim_unread(&mut self) -> io::Result<()> {
+    fn recycle_unreferenced_retired(&mut self) -> io::Result<()> {
         for live in std::mem::take(&mut self.retired) {
             match Arc::try_unwrap(live) {
                 Ok(live) => self.recycle_or_delete(live.file)?,
@@ -141,7 +141,7 @@ impl SegmentFilePool {
     /// Deletes an unneeded file. If that fails for now, the next start finds it.
     fn delete_file(&self, path: &Path) -> io::Result<()> {
         match self.disk.remove_file(path) {
-            Err(error) if !is_transient(&error) => Err(error),
+            Err(error) if !is_disk_full_or_out_of_fds(&error) => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -149,21 +149,21 @@ impl SegmentFilePool {
     /// Does one write's worth of work on the reserve. Returns whether there is more to do. A full disk is no error
     /// here: it shows in [`SegmentFilePool::creatable_count`], and entries are refused.
     pub(super) fn preallocate_step(&mut self) -> io::Result<bool> {
-        self.reclaim_unread()?;
+        self.recycle_unreferenced_retired()?;
         if !self.free.is_empty() || self.filling.is_none() && self.creatable_count()? == 0 {
             return Ok(false);
         }
-        match self.zero_fill_step() {
+        match self.zero_fill_or_discard_if_full() {
             Ok(()) => Ok(self.free.is_empty()),
-            Err(error) if is_transient(&error) => Ok(false),
+            Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
     /// Fills the next part of a new file with zeros. A file that is complete is ready.
-    fn zero_fill_step(&mut self) -> io::Result<()> {
-        self.invalidate_free_space();
-        let filled = self.write_zeros();
+    fn zero_fill_or_discard_if_full(&mut self) -> io::Result<()> {
+        self.invalidate_cached_free_space();
+        let filled = self.zero_fill_next_chunk();
         if filled.as_ref().is_err_and(is_disk_full) {
             self.create_failed_at = Some(Instant::now());
             self.discard_partial_file()?;
@@ -171,7 +171,7 @@ impl SegmentFilePool {
         filled
     }
 
-    fn write_zeros(&mut self) -> io::Result<()> {
+    fn zero_fill_next_chunk(&mut self) -> io::Result<()> {
         let filling = match self.filling.take() {
             Some(filling) => filling,
             None => self.create_file()?,

@@ -53,7 +53,7 @@ pub(super) enum AppendOrigin {
 #[derive(Debug)]
 #[must_use = "the room is taken only while this lives"]
 pub struct WalReservation {
-    gauges: Arc<WalGauges>,
+    gauges: Arc<WalSharedCounters>,
     bytes: u64,
 }
 
@@ -66,7 +66,7 @@ impl Drop for WalReservation {
 /// Accounts for the memory of entries while it lives.
 #[derive(Debug)]
 pub(super) struct EntryMemoryGuard {
-    gauges: Arc<WalGauges>,
+    gauges: Arc<WalSharedCounters>,
     bytes: u64,
 }
 
@@ -103,7 +103,7 @@ pub struct WalStats {
 
 /// The numbers that the writer and the handles share.
 #[derive(Debug)]
-pub(super) struct WalGauges {
+pub(super) struct WalSharedCounters {
     memory_bytes_max: u64,
     batch_overhead: u64,
     /// The space that the largest entry takes.
@@ -127,7 +127,7 @@ pub(super) struct WalGauges {
     pub(super) is_refresh_pending: AtomicBool,
 }
 
-impl WalGauges {
+impl WalSharedCounters {
     /// Returns gauges at zero. An entry that gets a batch of its own takes up to `batch_overhead`
     /// bytes beside its own: header, padding, marker.
     pub(super) fn new(config: &WalConfig, batch_overhead: u64) -> Self {
@@ -179,12 +179,12 @@ impl WalGauges {
         self.memory_bytes_max / limits::LOG_KEPT_DIVISOR < written_bytes
     }
 
-    pub(super) fn record_enqueued(&self, bytes: usize) {
+    pub(super) fn add_queued_bytes(&self, bytes: usize) {
         self.queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Notes that a record was taken from the queue and is accounted for elsewhere.
-    pub(super) fn record_dequeued(&self, bytes: usize) {
+    pub(super) fn subtract_queued_bytes(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
@@ -293,7 +293,7 @@ impl WalSegmentCountLimits {
     }
 
     /// Returns whether the log is closer to its bound than to where it asks for snapshots.
-    pub(super) fn is_low_on_space(&self, used: usize) -> bool {
+    pub(super) fn is_well_over_soft_limit(&self, used: usize) -> bool {
         3 * self.soft_max < 2 * used
     }
 }
@@ -312,8 +312,8 @@ pub(super) fn snapshot_demand(
     let worth = unsaved.iter().filter(|(_, (snapshot_bytes, bytes))| snapshot_bytes <= bytes);
     let worth = worth.map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let all = unsaved.iter().map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
-    let mut due = largest_groups_over(&worth, least);
-    due.extend(largest_groups_over(&all, least.max(limits::LOG_REPLAY_BYTES_MAX)));
+    let mut due = largest_groups_if_total_over(&worth, least);
+    due.extend(largest_groups_if_total_over(&all, least.max(limits::LOG_REPLAY_BYTES_MAX)));
     due.sort_unstable();
     due.dedup();
     let oldest = index.oldest_segment().filter(|_| allowed.soft_max < used);
@@ -325,7 +325,7 @@ pub(super) fn snapshot_demand(
 ///
 /// Its snapshot frees most, and snapshots of all groups at once would multiply memory use and write delays. If that
 /// does not help, say because its snapshots fail, all groups that hold their share are returned.
-fn largest_groups_over(groups: &[(GroupId, u64)], bound: u64) -> Vec<GroupId> {
+fn largest_groups_if_total_over(groups: &[(GroupId, u64)], bound: u64) -> Vec<GroupId> {
     let held = groups.iter().map(|(_, bytes)| bytes).sum::<u64>();
     let most = groups.iter().map(|(_, bytes)| *bytes).max();
     let share = bound / (groups.len() as u64).max(1);

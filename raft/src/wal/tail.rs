@@ -12,15 +12,15 @@ use tokio::time::Instant;
 use super::WalConfig;
 use super::archive::{self, WalIndexAndSegments};
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
-use super::index::WalBatchOffset;
+use super::index::WalSegmentAndOffset;
 use super::record::{STATE_BYTES_MAX, WalRecord};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFilePool};
-use super::space::{GroupsDueForSnapshot, WalGauges, WalSegmentCountLimits, snapshot_demand};
+use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters, snapshot_demand};
 use crate::mutant::Mutant;
 
 #[derive(Debug)]
-pub(super) struct WalTail {
+pub(super) struct WalSegmentAppender {
     pub(super) id: DirectoryId,
     pub(super) boot: BootNumber,
     pub(super) config: WalConfig,
@@ -30,7 +30,7 @@ pub(super) struct WalTail {
     /// What the log holds. It is locked for moments only, and never while the disk is busy.
     pub(super) archive: Arc<Mutex<WalIndexAndSegments>>,
     pub(super) limits: WalSegmentCountLimits,
-    pub(super) gauges: Arc<WalGauges>,
+    pub(super) gauges: Arc<WalSharedCounters>,
     /// The segment that is written to, and where in it the next batch goes.
     pub(super) segment: SegmentId,
     pub(super) live: Arc<LiveWalSegment>,
@@ -45,7 +45,7 @@ pub(super) struct WalTail {
     pub(super) has_unwritten_batch: bool,
 }
 
-impl WalTail {
+impl WalSegmentAppender {
     fn lock_archive(&self) -> MutexGuard<'_, WalIndexAndSegments> {
         archive::lock_archive(&self.archive)
     }
@@ -57,7 +57,7 @@ impl WalTail {
     }
 
     /// Writes a batch, in the next segment if this one is full. Does not sync it.  After a transient error
-    /// ([`crate::sys::disk::is_transient`]) the same call resumes where this one stopped. `records` are those not yet
+    /// ([`crate::sys::disk::is_disk_full_or_out_of_fds`]) the same call resumes where this one stopped. `records` are those not yet
     /// in a batch.
     pub(super) fn write_batch(&mut self, records: &mut Vec<WalRecord>) -> io::Result<()> {
         self.write_sealed_batch()?;
@@ -67,14 +67,14 @@ impl WalTail {
         let bytes = HEADER_BYTES + records.iter().map(WalRecord::encoded_bytes_max).sum::<usize>();
         if !self.fits_in_segment(bytes) {
             self.rotate_segment()?;
-            self.relocate_idle_groups()?;
+            self.rewrite_oldest_segment_entries()?;
         }
         if !self.fits_in_segment(bytes) {
             self.rotate_segment()?;
         }
         assert!(self.fits_in_segment(bytes), "a batch of {bytes} bytes fits into no segment");
         self.gauges.records.fetch_add(records.len() as u64, Ordering::Relaxed);
-        self.compose_batch(records);
+        self.encode_index_and_seal_batch(records);
         records.clear();
         self.write_sealed_batch()
     }
@@ -95,7 +95,7 @@ impl WalTail {
         if self.fits_in_segment(HEADER_BYTES) { self.compose_and_write(&[]) } else { Ok(()) }
     }
 
-    pub(super) fn sync(&mut self) -> io::Result<()> {
+    pub(super) fn fsync_and_retire_old_segments(&mut self) -> io::Result<()> {
         let began = Instant::now();
         if !Mutant::NoFsync.is_enabled() {
             // Never retried, whatever the error (invariant 9).
@@ -123,13 +123,13 @@ impl WalTail {
     }
 
     fn compose_and_write(&mut self, records: &[WalRecord]) -> io::Result<()> {
-        self.compose_batch(records);
+        self.encode_index_and_seal_batch(records);
         self.write_sealed_batch()
     }
 
     /// Makes a batch of `records`, which count as part of the log from here on.
-    fn compose_batch(&mut self, records: &[WalRecord]) {
-        let at = WalBatchOffset { segment: self.segment, offset: self.offset };
+    fn encode_index_and_seal_batch(&mut self, records: &[WalRecord]) {
+        let at = WalSegmentAndOffset { segment: self.segment, offset: self.offset };
         self.buffer.begin_batch();
         records.iter().for_each(|record| self.buffer.push(record));
         let shared = Arc::clone(&self.archive);
@@ -191,7 +191,7 @@ impl WalTail {
             }
         };
         // Before the next head is written, all before it is durable (invariant 3).
-        self.sync()?;
+        self.fsync_and_retire_old_segments()?;
         self.live = Arc::new(LiveWalSegment { file: self.segments.take_file()?, secret });
         self.begin_segment(self.segment.next())
     }
@@ -213,7 +213,7 @@ impl WalTail {
 
     /// Frees the oldest segments if only a few entries of idle groups pin them, by relocating those groups' entries.
     /// Groups with more entries are made to snapshot instead.
-    fn relocate_idle_groups(&mut self) -> io::Result<()> {
+    fn rewrite_oldest_segment_entries(&mut self) -> io::Result<()> {
         let pinning: Vec<_> = {
             let archive = self.lock_archive();
             let oldest = archive.index.oldest_segment();
@@ -238,7 +238,7 @@ impl WalTail {
     }
 
     /// Publishes the free space, and returns the groups that should snapshot.
-    pub(super) fn publish_space(&mut self) -> io::Result<GroupsDueForSnapshot> {
+    pub(super) fn update_gauges_get_snapshot_due(&mut self) -> io::Result<GroupsDueForSnapshot> {
         let files = self.segments.ready_count().saturating_add(self.segments.creatable_count()?);
         let (groups, used, live_bytes, pressure) = {
             let archive = archive::lock_archive(&self.archive);
@@ -261,8 +261,8 @@ impl WalTail {
         set(&self.gauges.disk_free_bytes, self.segments.space.free_bytes);
         set(&self.gauges.disk_total_bytes, self.segments.space.total_bytes);
         set(&self.gauges.segments, used as u64);
-        set(&self.gauges.disk_bytes, live_bytes + self.segments.disk_bytes());
-        self.gauges.is_low_on_space.store(self.limits.is_low_on_space(used), Ordering::Relaxed);
+        set(&self.gauges.disk_bytes, live_bytes + self.segments.non_live_file_bytes());
+        self.gauges.is_low_on_space.store(self.limits.is_well_over_soft_limit(used), Ordering::Relaxed);
         Ok(pressure)
     }
 }

@@ -12,21 +12,21 @@ use steadfast_codec::types::GroupId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::group_cache::{LogCachesByGroup, lock_ignoring_poison};
+use super::group_cache::{LogCachesByGroup, lock_or_panic};
 use super::index::SnapshotCoverage;
 use super::record::WalRecord;
 use super::space::GroupsDueForSnapshot;
-use super::tail::WalTail;
+use super::tail::WalSegmentAppender;
 use super::{SyncCallback, archive};
 use crate::mutant::Mutant;
-use crate::sys::disk::{is_disk_full, is_transient};
+use crate::sys::disk::{is_disk_full, is_disk_full_or_out_of_fds};
 use crate::sys::runtime::watch;
 
 /// Owns the files of a log. Runs as a thread in production and as a task in simulation, until the
 /// log is closed or its last handle is dropped; then it writes and syncs what is queued, and a
 /// marker.
 pub(crate) struct WalWriter {
-    pub(super) tail: WalTail,
+    pub(super) tail: WalSegmentAppender,
     queue: mpsc::Receiver<WalWriterRequest>,
     /// An item that did not go with the last batch.
     carried_over: Option<WalWriterRequest>,
@@ -36,7 +36,7 @@ pub(crate) struct WalWriter {
     callbacks: Vec<SyncCallback>,
     /// Whether the last write failed for lack of space.
     is_stuck: bool,
-    snapshot_demand: watch::FifoWatchSender<GroupsDueForSnapshot>,
+    snapshot_demand: watch::LatestValueSender<GroupsDueForSnapshot>,
     caches: Arc<LogCachesByGroup>,
     /// The changes whose entries may still be cached, in log order. The last ones are being written.
     appended: VecDeque<(GroupId, u64)>,
@@ -76,9 +76,9 @@ impl fmt::Debug for WalWriter {
 
 impl WalWriter {
     pub(super) fn new(
-        tail: WalTail,
+        tail: WalSegmentAppender,
         queue: mpsc::Receiver<WalWriterRequest>,
-        snapshot_demand: watch::FifoWatchSender<GroupsDueForSnapshot>,
+        snapshot_demand: watch::LatestValueSender<GroupsDueForSnapshot>,
         caches: Arc<LogCachesByGroup>,
     ) -> Self {
         Self {
@@ -122,7 +122,7 @@ impl WalWriter {
     fn run(mut self) -> io::Result<()> {
         self.wakeup.thread.get_or_init(std::thread::current);
         loop {
-            let item = match self.next_request()? {
+            let item = match self.next_request_or_preallocate()? {
                 Some(item) => item,
                 None => match self.queue.blocking_recv() {
                     Some(item) => item,
@@ -137,7 +137,7 @@ impl WalWriter {
             self.wakeup.is_signalled.store(false, Ordering::SeqCst);
             let drains_queue = matches!(item, WalWriterRequest::Record(..));
             self.handle_request(item);
-            while !self.write_gathered()? {
+            while !self.try_write_gathered_batch()? {
                 sleep_before_retry();
             }
             if self.sync_and_notify()? {
@@ -145,7 +145,7 @@ impl WalWriter {
                 if drains_queue && self.carried_over.is_none() {
                     self.wakeup.wait(limits::LOG_LINGER);
                 }
-                self.mark_if_idle()?;
+                self.write_sync_marker_if_idle()?;
             }
         }
     }
@@ -156,9 +156,9 @@ impl WalWriter {
     /// # Errors
     ///
     /// If a write or sync fails: the simulated node dies of it. No callback runs after that.
-    pub(crate) async fn run_task(mut self, sync_latency: impl Fn() -> Duration) -> io::Result<()> {
+    pub(crate) async fn run_async_with_simulated_sync(mut self, sync_latency: impl Fn() -> Duration) -> io::Result<()> {
         loop {
-            let item = match self.next_request()? {
+            let item = match self.next_request_or_preallocate()? {
                 Some(item) => item,
                 None => match self.queue.recv().await {
                     Some(item) => item,
@@ -166,20 +166,20 @@ impl WalWriter {
                 },
             };
             self.handle_request(item);
-            while !self.write_gathered()? {
+            while !self.try_write_gathered_batch()? {
                 tokio::time::sleep(limits::LOG_RETRY_INTERVAL).await;
             }
             if !self.callbacks.is_empty() {
                 tokio::time::sleep(sync_latency()).await;
             }
             if self.sync_and_notify()? {
-                self.mark_if_idle()?;
+                self.write_sync_marker_if_idle()?;
             }
         }
     }
 
     /// Returns the next item, if there is one. While there is none, prepares the reserve.
-    fn next_request(&mut self) -> io::Result<Option<WalWriterRequest>> {
+    fn next_request_or_preallocate(&mut self) -> io::Result<Option<WalWriterRequest>> {
         loop {
             if let Some(item) = self.carried_over.take() {
                 return Ok(Some(item));
@@ -188,7 +188,7 @@ impl WalWriter {
                 return Ok(Some(item));
             }
             if !self.tail.segments.preallocate_step()? {
-                self.publish_space()?;
+                self.publish_space_and_snapshot_due()?;
                 return Ok(None);
             }
         }
@@ -205,7 +205,7 @@ impl WalWriter {
             }
             WalWriterRequest::RefreshFreeSpace => {
                 self.tail.gauges.is_refresh_pending.store(false, Ordering::Relaxed);
-                self.tail.segments.invalidate_free_space();
+                self.tail.segments.invalidate_cached_free_space();
             }
             WalWriterRequest::Close => self.queue.close(),
         }
@@ -213,10 +213,10 @@ impl WalWriter {
 
     /// Writes what was gathered. Returns `false` if there is no space now: entries are then refused, and the next call
     /// resumes here.
-    fn write_gathered(&mut self) -> io::Result<bool> {
+    fn try_write_gathered_batch(&mut self) -> io::Result<bool> {
         let was_stuck = self.is_stuck;
         let written = self.tail.write_batch(&mut self.records);
-        self.is_stuck = written.as_ref().is_err_and(is_transient);
+        self.is_stuck = written.as_ref().is_err_and(is_disk_full_or_out_of_fds);
         match written {
             Err(error) if self.is_stuck => {
                 self.tail.gauges.mark_full(is_disk_full(&error));
@@ -272,9 +272,9 @@ impl WalWriter {
         while (self.tail.gauges.is_cache_too_large() || limits::LOG_APPENDS_KEPT < self.appended.len())
             && let Some((group, change)) = self.appended.pop_front()
         {
-            let cache = lock_ignoring_poison(&self.caches).get(&group).map(Arc::clone);
+            let cache = lock_or_panic(&self.caches).get(&group).map(Arc::clone);
             if let Some(cache) = cache {
-                lock_ignoring_poison(&cache).evict_through(change);
+                lock_or_panic(&cache).evict_through_change_number(change);
             }
         }
     }
@@ -288,29 +288,29 @@ impl WalWriter {
         if Mutant::AckBeforeFsync.is_enabled() {
             self.callbacks.drain(..).for_each(|done| done());
             if 32 <= self.tail.sequence.0 - self.tail.synced.0 {
-                self.tail.sync()?;
+                self.tail.fsync_and_retire_old_segments()?;
             }
         } else if !self.callbacks.is_empty() || self.tail.has_segments_to_release() {
-            self.tail.sync()?;
+            self.tail.fsync_and_retire_old_segments()?;
             self.callbacks.drain(..).for_each(|done| done());
             has_synced = true;
         }
         self.preallocate_ahead()?;
-        self.publish_space()?;
-        self.tail.gauges.record_dequeued(std::mem::take(&mut self.written_bytes));
+        self.publish_space_and_snapshot_due()?;
+        self.tail.gauges.subtract_queued_bytes(std::mem::take(&mut self.written_bytes));
         self.trim_caches();
         Ok(has_synced)
     }
 
     /// Writes a marker, unless a batch is about to follow (invariant 6).
-    fn mark_if_idle(&mut self) -> io::Result<()> {
+    fn write_sync_marker_if_idle(&mut self) -> io::Result<()> {
         self.carried_over = self.carried_over.take().or_else(|| self.queue.try_recv().ok());
         if matches!(self.carried_over, Some(WalWriterRequest::Record(..))) { Ok(()) } else { self.write_sync_marker() }
     }
 
     /// Publishes the free space, and the groups that should snapshot.
-    fn publish_space(&mut self) -> io::Result<()> {
-        let pressure = self.tail.publish_space()?;
+    fn publish_space_and_snapshot_due(&mut self) -> io::Result<()> {
+        let pressure = self.tail.update_gauges_get_snapshot_due()?;
         self.snapshot_demand.send_if_modified(|before| {
             let differs = *before != pressure;
             *before = pressure;
@@ -333,15 +333,15 @@ impl WalWriter {
 
     /// Shuts the log down cleanly: everything is durable, and a marker records that.
     fn shutdown(mut self) -> io::Result<()> {
-        self.tail.sync()?;
+        self.tail.fsync_and_retire_old_segments()?;
         self.write_sync_marker()?;
-        self.tail.sync()
+        self.tail.fsync_and_retire_old_segments()
     }
 
     /// Records in the log what was synced. If there is no space now, the next write does that first.
     fn write_sync_marker(&mut self) -> io::Result<()> {
         match self.tail.write_sync_marker() {
-            Err(error) if is_transient(&error) => Ok(()),
+            Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(()),
             marked => marked,
         }
     }

@@ -11,9 +11,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime, Slot, SlotMapEpoch, TtlMs, Value};
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::request::KeyCommand;
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::{KEY_OVERHEAD_BYTES, access_stats};
 use steadfast_state::machine::ShardStateMachine;
 
@@ -61,7 +61,7 @@ fn zipf_trace(exponent: f64) -> Vec<usize> {
 
 /// Replays a trace on one shard's state. Reads are reported with the next write, once the shard is half full.
 fn steadfast_hits(trace: &[usize], room: usize, policy: EvictionPolicy) -> usize {
-    let entry = |at: usize, eviction, command| CommandBatchLogEntry {
+    let entry = |at: usize, eviction, command| TimestampedLogCommands {
         stamp: LogTime(at as u64),
         expired_max: 0,
         eviction,
@@ -81,7 +81,7 @@ fn steadfast_hits(trace: &[usize], room: usize, policy: EvictionPolicy) -> usize
             continue;
         }
         let (reads, keys_max) = (std::mem::take(&mut reads), limits::EVICTED_PER_ENTRY_MAX);
-        let eviction = EvictionDirective { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() };
+        let eviction = EvictionLimitsAndReads { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() };
         let value = Value::try_from(Bytes::new()).expect("a short value");
         let ttl = (!policy.evicts_all_keys()).then_some(TtlMs(ACCESSES as u64));
         let put = LogCommand::Write(KeyCommand::Put { key, value, ttl }.into());

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use steadfast_codec::limits;
 
-use crate::entry::call::CallReply;
-use crate::entry::request::{BatchExecutionContext, WriteAtomicityMode};
+use crate::entry::call::RedisReply;
+use crate::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode};
 use crate::failure::Failure;
 use crate::limit;
 
@@ -25,7 +25,7 @@ pub struct CommandLimitsAndSeed {
 }
 
 impl CommandLimitsAndSeed {
-    pub fn unlogged(seed: u64) -> Self {
+    pub fn with_default_limits(seed: u64) -> Self {
         let (reply_bytes_max, visits_max) = (limits::REPLY_BYTES_MAX, limits::VISITS_MAX);
         Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, seed }
     }
@@ -40,14 +40,14 @@ impl CommandLimitsAndSeed {
     }
 
     /// Returns the inputs of a request's first command.
-    pub(crate) fn of(mode: &WriteAtomicityMode) -> Self {
+    pub(crate) fn for_atomicity_mode(mode: &SingleTxnOrBatchMode) -> Self {
         match mode {
-            WriteAtomicityMode::Single => Self::unlogged(0),
-            WriteAtomicityMode::Transaction { read_bytes_max, .. } => {
+            SingleTxnOrBatchMode::Single => Self::with_default_limits(0),
+            SingleTxnOrBatchMode::Transaction { read_bytes_max, .. } => {
                 let reply_bytes_max = usize::try_from(*read_bytes_max).unwrap_or(usize::MAX);
-                Self { reply_bytes_max, ..Self::unlogged(0) }
+                Self { reply_bytes_max, ..Self::with_default_limits(0) }
             }
-            WriteAtomicityMode::Batch(options) => Self::from_batch(options),
+            SingleTxnOrBatchMode::Batch(options) => Self::from_batch(options),
         }
     }
 
@@ -145,7 +145,7 @@ pub(crate) struct ReplyBudget {
 
 impl ReplyBudget {
     /// Charges a part of the reply. If it does not fit, the error suggests `instead`.
-    pub(crate) fn charge_reply(&mut self, part: CallReply, instead: &str) -> Result<CallReply, Failure> {
+    pub(crate) fn charge_reply(&mut self, part: RedisReply, instead: &str) -> Result<RedisReply, Failure> {
         self.charge_bytes(part.approx_bytes(), instead)?;
         Ok(part)
     }

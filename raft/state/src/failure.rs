@@ -142,14 +142,14 @@ impl Failure {
     }
 
     /// Returns the error of the transaction that this limit undoes.
-    pub(crate) fn to_rolled_back(&self) -> Self {
+    pub(crate) fn to_execabort_error(&self) -> Self {
         let is_plain = self.kind.prefix() == FailureKind::Generic.prefix();
         let cause = if is_plain { self.message.clone() } else { self.to_string().into() };
         Self::new(FailureKind::RolledBack, cause)
     }
 
     /// Returns the limit that caused this [`FailureKind::RolledBack`].
-    pub fn into_cause(self) -> Self {
+    pub fn into_rollback_cause(self) -> Self {
         let cause = Self::parse(&self.message);
         if cause.kind == FailureKind::OutOfMemory { cause } else { Self::limit_exceeded(self.message) }
     }
@@ -218,9 +218,9 @@ mod tests {
         let start = "EXECABORT Transaction discarded, nothing was changed:";
         let full = Failure::new(FailureKind::OutOfMemory, "full");
         for (cause, end) in [(Failure::limit_exceeded("long"), "long"), (full, "OOM command not allowed: full")] {
-            let text = cause.to_rolled_back().to_string();
+            let text = cause.to_execabort_error().to_string();
             assert_eq!(text, format!("{start} {end}"));
-            assert_eq!(Failure::parse(&text).into_cause(), cause);
+            assert_eq!(Failure::parse(&text).into_rollback_cause(), cause);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! and a prefix of the key: two roles together allow what each does, and nothing more.
 
 use super::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX};
-use crate::entry::access::{RoleGrant, UserRights};
+use crate::entry::access::{RolePermissions, UserRights};
 use crate::failure::{Failure, FailureKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +124,7 @@ impl CommandPermission {
     }
 }
 
-impl RoleGrant {
+impl RolePermissions {
     fn allows_command(&self, permission: &CommandPermission) -> bool {
         let mut rules = self.commands.iter().rev().filter_map(|rule| rule.split_at_checked(1));
         rules.find(|(_, name)| permission.matches_rule(name)).is_some_and(|(sign, _)| sign == "+")
@@ -188,7 +188,7 @@ impl UserRights {
     }
 
     /// Returns the parts of `prefix` on which a command is allowed: ascending, and none within another.
-    pub fn narrow_prefix<'a>(
+    pub fn permitted_subprefixes<'a>(
         &'a self,
         permission: &'a CommandPermission,
         prefix: &'a [u8],

@@ -25,7 +25,7 @@ use steadfast_raft::sys::disk::{Disk, SimDisk};
 use steadfast_raft::sys::net::sim::SimNetwork;
 use steadfast_raft::sys::net::{PeerAddress, SimHostNetwork};
 use steadfast_raft::sys::runtime::freezer::SimProcessFreezer;
-use steadfast_raft::sys::runtime::{RuntimeThreads, watch};
+use steadfast_raft::sys::runtime::{RuntimeHandlePool, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lock_ignoring_poison;
@@ -70,7 +70,7 @@ pub(crate) struct SimMachine {
     network: Arc<FaultyNetwork>,
     trace: SimTrace,
     settings: NodeTuning,
-    running: watch::FifoWatchSender<Option<SimProcess>>,
+    running: watch::LatestValueSender<Option<SimProcess>>,
     starts: AtomicU64,
     /// When a process here last resumed after a freeze.
     thawed: Mutex<Option<Instant>>,
@@ -115,7 +115,7 @@ impl SimMachine {
             network: Arc::clone(network),
             trace: trace.clone(),
             settings: settings.clone(),
-            running: watch::FifoWatchSender::default(),
+            running: watch::LatestValueSender::default(),
             starts: AtomicU64::new(0),
             thawed: Mutex::default(),
             life: Mutex::default(),
@@ -165,7 +165,7 @@ impl SimMachine {
         let data = PathBuf::from("/data");
         let snapshots = open_snapshots(&disk, &data)?;
         let seams = NodeIo {
-            threads: RuntimeThreads::default(),
+            threads: RuntimeHandlePool::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,
             net: Arc::new(self.traced(self.network.net_for_machine(self.index))),
@@ -197,7 +197,7 @@ impl SimMachine {
     /// that cannot reach anything any more is told to halt; that it really ends is part of what is tested.
     pub(crate) async fn reap_process(&self, node: Option<Node>, crash: CrashDiskEffect) -> Result<(), String> {
         if let Some(node) = node {
-            let halted = timeout(END_TIMEOUT, node.halt()).await;
+            let halted = timeout(END_TIMEOUT, node.stop_without_handover()).await;
             halted.map_err(|_late| format!("{} did not halt", host_name(self.index)))?;
         }
         self.wait_for_teardown().await?;

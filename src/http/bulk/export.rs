@@ -25,12 +25,14 @@ use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::ClusterId;
-use steadfast_raft::node::api::{KeyContent, KeyScanRequest, ListedKey, ReadConsistency, RequestError, ResponseHeader};
+use steadfast_raft::node::api::{
+    KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, ResponseHeader,
+};
 use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::large::{CollectionExport, CollectionExportStep, ExportError};
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::capacity::HttpResourceBudgets;
 use crate::http::kv;
 use crate::http::list::{self, KeyListCursor};
@@ -81,11 +83,11 @@ struct ExportStream {
 }
 
 pub(in crate::http) async fn stream_export(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let HttpApp { node, capacity, .. } = app;
+    let HttpSharedState { node, capacity, .. } = app;
     let cluster = node.cluster_id().unwrap_or_default();
     let params = parse_export_request(request.uri(), request.headers(), cluster)?;
     let at_ms = node.wall_ms();
@@ -106,7 +108,7 @@ pub(in crate::http) async fn stream_export(
     first.extend_from_slice(&keys);
     let rest = stream::unfold(export, |mut export| async move {
         // A stopping node ends the stream after a cursor, so the client can resume elsewhere.
-        if export.ended || export.draining.wait().now_or_never().is_some() {
+        if export.ended || export.draining.wait_for_drain_or_client_eof().now_or_never().is_some() {
             return None;
         }
         let page = Box::pin(export.next_chunk()).await.map_err(|error| {
@@ -131,7 +133,7 @@ fn parse_export_request(uri: &Uri, headers: &HeaderMap, cluster: ClusterId) -> R
     let query = QueryParams::parse(uri, &KNOWN_PARAMETERS)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     let consistency = kv::parse_consistency(&query)?;
-    list::require_forwarding(headers)?;
+    list::require_proxy_route_mode(headers)?;
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
     let (keys, from) = match query.get(QueryParam::Cursor) {
         None => (0, Bytes::new()),
@@ -166,7 +168,7 @@ impl ExportStream {
     /// Returns the next lines, which may be none.
     async fn next_chunk(&mut self) -> Result<Bytes, ExportError> {
         match self.large_collection.take() {
-            Some(large) => self.read_large_collection(large).await,
+            Some(large) => self.next_large_collection_chunk(large).await,
             None => Ok(self.read_page().await?),
         }
     }
@@ -176,7 +178,7 @@ impl ExportStream {
         let _turn = capacity.acquire_page_permit().await;
         let size = capacity.responses.reserve_page();
         let bytes_max = usize::try_from(size.bytes()).unwrap_or(usize::MAX);
-        let scan = KeyScanRequest {
+        let scan = KeyScanRangeAndLimits {
             from: self.params.from.clone(),
             prefix: self.params.prefix.clone(),
             keys_max: u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number"),
@@ -203,7 +205,7 @@ impl ExportStream {
                 }
                 None => {
                     self.large_collection = Some(CollectionExport::new(&listed, line, &self.page_headers));
-                    return Ok(self.finish_page(Some(last), out));
+                    return Ok(self.append_cursor_or_end_line(Some(last), out));
                 }
             }
             self.params.keys += 1;
@@ -213,10 +215,10 @@ impl ExportStream {
                 break;
             }
         }
-        Ok(self.finish_page(upto, out))
+        Ok(self.append_cursor_or_end_line(upto, out))
     }
 
-    async fn read_large_collection(&mut self, mut large: CollectionExport) -> Result<Bytes, ExportError> {
+    async fn next_large_collection_chunk(&mut self, mut large: CollectionExport) -> Result<Bytes, ExportError> {
         let (consistency, deadline) = (self.params.consistency, Instant::now() + self.params.timeout);
         let (line, then) = large.next_line(&self.node, consistency, deadline).await?;
         let mut out = Vec::new();
@@ -229,11 +231,11 @@ impl ExportStream {
             // The cursor is repeated, so that the client does not take the wait for a failure.
             CollectionExportStep::Wait => {
                 self.large_collection = Some(large);
-                return Ok(self.finish_page(Some(self.last_key()), out));
+                return Ok(self.append_cursor_or_end_line(Some(self.last_key()), out));
             }
             CollectionExportStep::Reread => {}
             // The keys after it have not been read yet.
-            CollectionExportStep::End => return Ok(self.finish_page(Some(large.into_key()), out)),
+            CollectionExportStep::End => return Ok(self.append_cursor_or_end_line(Some(large.into_key()), out)),
         }
         Ok(out.into())
     }
@@ -244,7 +246,7 @@ impl ExportStream {
     }
 
     /// Ends the page after this key, or the whole export.
-    fn finish_page(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
+    fn append_cursor_or_end_line(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
         let keys = self.params.keys;
         match upto {
             Some(last) => {

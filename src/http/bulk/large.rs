@@ -15,7 +15,7 @@ use steadfast_raft::node::api::{
 };
 use steadfast_raft::service::Node;
 use steadfast_raft::service::views::{CollectionSnapshotHandle, CollectionViewError};
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
 
 use crate::items::CollectionExportEncoder;
@@ -31,11 +31,11 @@ pub(super) struct CollectionExport {
     /// Its first line as of the listing, without the items.
     first: Line,
     lines: CollectionExportEncoder,
-    source: CollectionExportSource,
+    source: CollectionExportReadMode,
 }
 
 #[derive(Debug)]
-enum CollectionExportSource {
+enum CollectionExportReadMode {
     /// Not chosen yet. The headers are those of the page that listed the key.
     Unopened(Vec<ResponseHeader>),
     View(CollectionSnapshotHandle),
@@ -80,7 +80,7 @@ impl CollectionExport {
     /// Starts from the key's listing, its first line, and the page's headers.
     pub(super) fn new(listed: &ListedKey, first: Line, seen: &[ResponseHeader]) -> Self {
         let lines = CollectionExportEncoder::new(first.clone(), listed.kind);
-        Self { listed: listed.clone(), first, lines, source: CollectionExportSource::Unopened(seen.to_vec()) }
+        Self { listed: listed.clone(), first, lines, source: CollectionExportReadMode::Unopened(seen.to_vec()) }
     }
 
     pub(super) fn into_key(self) -> Bytes {
@@ -95,17 +95,17 @@ impl CollectionExport {
         deadline: Instant,
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
         match &mut self.source {
-            CollectionExportSource::Unopened(seen) => {
+            CollectionExportReadMode::Unopened(seen) => {
                 let shard = node.slot_to_shard_fn()(Slot::for_key_bytes(&self.listed.key));
                 let seen = seen.iter().find(|facts| Some(facts.shard) == shard);
                 let seen = seen.expect("a page covers every shard").clone();
                 Ok((None, self.open_source(node, &seen, deadline).await?))
             }
-            CollectionExportSource::View(view) => Ok(match view.next_page(deadline).await? {
+            CollectionExportReadMode::View(view) => Ok(match view.next_page(deadline).await? {
                 Some(page) => (self.lines.line_for_page(page), CollectionExportStep::Continue),
                 None => (None, CollectionExportStep::End),
             }),
-            &mut CollectionExportSource::Items(cursor) => self.read_items(cursor, node, consistency, deadline).await,
+            &mut CollectionExportReadMode::Items(cursor) => self.read_items(cursor, node, consistency, deadline).await,
         }
     }
 
@@ -122,13 +122,13 @@ impl CollectionExport {
                 let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
                 let first = Line { ttl_ms, expires_at_ms, ..self.first.clone() };
                 self.lines = CollectionExportEncoder::new(first, view.kind());
-                self.source = CollectionExportSource::View(view);
+                self.source = CollectionExportReadMode::View(view);
             }
             Ok(None) => return Ok(CollectionExportStep::Reread),
             Err(CollectionViewError::OldRelease) => {
                 let revision = self.listed.revision;
                 self.source =
-                    CollectionExportSource::Items(CollectionExportCursor { cursor: 0, revision, attempts: 1 });
+                    CollectionExportReadMode::Items(CollectionExportCursor { cursor: 0, revision, attempts: 1 });
             }
             Err(CollectionViewError::Overloaded) => return Ok(CollectionExportStep::Wait),
             Err(error @ (CollectionViewError::Denied(_) | CollectionViewError::Unavailable(_))) => return Err(error),
@@ -148,12 +148,12 @@ impl CollectionExport {
         let call = node.parse_call(b"ITEMS", words).expect("these words are its own");
         let response = node.run_calls(&mut vec![call], consistency, deadline).await?;
         let output = response.body.into_iter().next();
-        let Some(CallReply::List(parts)) = output else { return Ok((None, CollectionExportStep::Reread)) };
+        let Some(RedisReply::List(parts)) = output else { return Ok((None, CollectionExportStep::Reread)) };
         let [
-            CallReply::Status(kind),
-            CallReply::Integer(revision),
-            CallReply::Integer(next),
-            CallReply::List(items),
+            RedisReply::Status(kind),
+            RedisReply::Integer(revision),
+            RedisReply::Integer(next),
+            RedisReply::List(items),
             field_deadlines @ ..,
         ] = &parts[..]
         else {
@@ -167,7 +167,7 @@ impl CollectionExport {
             if LIST_ATTEMPTS_MAX <= cursor.attempts {
                 return Err(ExportError::ListChanging(key.clone()));
             }
-            self.source = CollectionExportSource::Items(CollectionExportCursor {
+            self.source = CollectionExportReadMode::Items(CollectionExportCursor {
                 cursor: 0,
                 revision,
                 attempts: cursor.attempts + 1,
@@ -176,12 +176,12 @@ impl CollectionExport {
             return Ok((None, CollectionExportStep::Continue));
         }
         let field_deadlines = field_deadlines.first().map(|field_deadlines| {
-            let CallReply::List(field_deadlines) = field_deadlines else { unreachable!("they are a list") };
+            let RedisReply::List(field_deadlines) = field_deadlines else { unreachable!("they are a list") };
             field_deadlines.iter().map(reply_as_u64).collect()
         });
         let page =
             CollectionItemPage { elements: items.iter().map(reply_as_bytes).collect(), field_deadlines, next: None };
-        self.source = CollectionExportSource::Items(CollectionExportCursor { cursor: *next, revision, ..cursor });
+        self.source = CollectionExportReadMode::Items(CollectionExportCursor { cursor: *next, revision, ..cursor });
         Ok((
             self.lines.line_for_page(page),
             if *next == 0 { CollectionExportStep::End } else { CollectionExportStep::Continue },
@@ -189,16 +189,16 @@ impl CollectionExport {
     }
 }
 
-fn reply_as_u64(output: &CallReply) -> u64 {
-    let CallReply::Integer(number) = output else { unreachable!("each is a number") };
+fn reply_as_u64(output: &RedisReply) -> u64 {
+    let RedisReply::Integer(number) = output else { unreachable!("each is a number") };
     number.cast_unsigned()
 }
 
-fn reply_as_bytes(output: &CallReply) -> Bytes {
-    if let CallReply::Number(text) = output {
+fn reply_as_bytes(output: &RedisReply) -> Bytes {
+    if let RedisReply::Number(text) = output {
         return text.clone().into();
     }
-    let CallReply::Bytes(bytes) = output else { unreachable!("items are bytes, and scores numbers") };
+    let RedisReply::Bytes(bytes) = output else { unreachable!("items are bytes, and scores numbers") };
     bytes.clone()
 }
 
@@ -207,7 +207,7 @@ mod tests {
     use http_body_util::BodyExt;
     use serde_json::{Value, json};
 
-    use crate::http::fixture::{HttpTestConnection, with_connection};
+    use crate::http::fixture::{HttpTestConnection, run_test_on_in_memory_http};
 
     async fn run_command(connection: &HttpTestConnection, words: Value) -> Value {
         let response = connection.request_text("admin", "POST /v1/command", &words.to_string()).await;
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn export_is_point_in_time_for_changing_collections() {
-        with_connection(2, async |connection| {
+        run_test_on_in_memory_http(2, async |connection| {
             let item = |number: usize| format!("{number:02}").repeat(20_000);
             for number in 0..40 {
                 run_command(connection, json!(["HSET", "hash", number, item(number)])).await;

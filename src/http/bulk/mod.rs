@@ -20,7 +20,7 @@ use axum::http::HeaderName;
 use steadfast_cli::api::header;
 
 pub(super) use self::export::stream_export;
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::problem;
 use super::response::HttpHandlerResult;
 
@@ -31,12 +31,12 @@ mod large;
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
 pub(super) async fn handle_import(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
     let windows = Arc::clone(&app.capacity.import_windows);
-    let _running = app.node.begin_import();
+    let _running = app.node.track_running_import();
     let imported = import::run_import(&app.node, caller.stopping.clone(), windows, request).await;
     Ok(imported.unwrap_or_else(|stopped| {
         let mut response = problem::problem_response(&stopped.problem);

@@ -14,7 +14,7 @@ use steadfast_raft::replica::namespaces::NamespaceCacheStats;
 use steadfast_state::entry::eviction::{EvictionPolicy, UnknownPolicyError};
 
 use super::setting;
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
@@ -22,7 +22,7 @@ use crate::http::response::{HttpHandlerResult, json_response};
 
 const KEYS_DEFAULT: usize = 20;
 
-pub(in crate::http) fn handle_cache_stats(app: &HttpApp) -> HttpHandlerResult {
+pub(in crate::http) fn handle_cache_stats(app: &HttpSharedState) -> HttpHandlerResult {
     let node = &app.node;
     let counts = node.cache_stats();
     let namespaces = node.namespace_counts().into_iter().map(|(name, counts)| {
@@ -45,7 +45,7 @@ pub(in crate::http) fn handle_cache_stats(app: &HttpApp) -> HttpHandlerResult {
 }
 
 pub(in crate::http) async fn handle_top_keys(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -79,12 +79,12 @@ fn parse_top_keys_query(uri: &Uri) -> Result<(TopKeysMetric, usize), Box<Problem
 const EXAMPLE: &str = "send {\"policy\": \"allkeys-lfu\"} as application/json";
 
 /// Shows the policy, as this node knows it.
-pub(in crate::http) fn handle_get_eviction(app: &HttpApp) -> HttpHandlerResult {
+pub(in crate::http) fn handle_get_eviction(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(policy_response(app.node.eviction_policy()))
 }
 
 pub(in crate::http) async fn handle_set_eviction(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {

@@ -13,7 +13,7 @@ use steadfast_raft::sys::net::PeerAddress;
 use tokio::time::Instant;
 
 use super::view;
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, init_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -29,7 +29,7 @@ const NAME_EACH: &str = "list each node's peer address once: --node a:7401 --nod
 const EXAMPLE: &str = "send {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]} as application/json";
 
 pub(in crate::http) async fn bootstrap_cluster(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -39,7 +39,7 @@ pub(in crate::http) async fn bootstrap_cluster(
     body::require_json_type(&head.headers, EXAMPLE)?;
     let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
     let deadline = started + query.timeout(TIMEOUT_DEFAULT)?;
-    body::check_length(&head.headers, BODY_BYTES_MAX)?;
+    body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let asked = parse_init_request(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     let response = app.node.init_cluster(asked, deadline).await.map_err(|error| init_error_to_problem(&error))?;
     let status = if response.created { StatusCode::CREATED } else { StatusCode::OK };

@@ -30,7 +30,7 @@ use steadfast_state::entry::membership::MembershipRequest as Requested;
 use tokio::time::Instant;
 
 use super::init;
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, extended_problem_response, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -53,19 +53,19 @@ struct MembershipRequestOptions {
     deadline: Instant,
 }
 
-pub(in crate::http) fn handle_list_operations(app: &HttpApp) -> HttpHandlerResult {
-    require_member(&app.node)?;
+pub(in crate::http) fn handle_list_operations(app: &HttpSharedState) -> HttpHandlerResult {
+    require_node_in_cluster(&app.node)?;
     let operations = app.node.membership_operations().iter().map(operation_to_wire).collect();
     Ok(json_response(StatusCode::OK, &Operations { operations }))
 }
 
 pub(in crate::http) fn handle_get_operation(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: &Request,
 ) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
-    require_member(&app.node)?;
+    require_node_in_cluster(&app.node)?;
     let id = request.uri().path().rsplit('/').next().unwrap_or_default();
     let known = parse_digits(id).and_then(|id| app.node.operation_progress(MembershipOperationId(id)));
     let known =
@@ -74,13 +74,13 @@ pub(in crate::http) fn handle_get_operation(
 }
 
 /// Fails on a node outside any cluster, so that the client tries the next one.
-fn require_member(node: &Node) -> Result<(), Box<Problem>> {
+fn require_node_in_cluster(node: &Node) -> Result<(), Box<Problem>> {
     node.status().member.map(drop).ok_or_else(no_cluster)
 }
 
 /// Adds a node, optionally replacing another.
 pub(in crate::http) async fn add_node(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -89,27 +89,27 @@ pub(in crate::http) async fn add_node(
     auth::check_origin(&head.headers)?;
     body::require_json_type(&head.headers, JOIN_EXAMPLE)?;
     let options = MembershipRequestOptions::parse(&head.uri, caller.client.address, started)?;
-    body::check_length(&head.headers, BODY_BYTES_MAX)?;
+    body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let body = body::read_body(body, BODY_BYTES_MAX, options.deadline).await?;
-    let response = plan_or_start(&app.node, &parse_join(&body)?, &options).await?;
+    let response = dry_run_or_begin_change(&app.node, &parse_join(&body)?, &options).await?;
     Ok(auth::with_audit_detail(response, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Applies a change to the node named in the path.
 pub(in crate::http) async fn handle_node_change(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
     asked: fn(NodeId) -> MembershipChangeRequest,
 ) -> HttpHandlerResult {
     auth::check_origin(request.headers())?;
     let named = node_id_from_path(request.uri().path())?;
-    handle_cluster_change(app, caller, request, asked(named)).await
+    handle_bodiless_member_change(app, caller, request, asked(named)).await
 }
 
 /// Applies a cluster-wide change, which has no body.
-pub(in crate::http) async fn handle_cluster_change(
-    app: &HttpApp,
+pub(in crate::http) async fn handle_bodiless_member_change(
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
     asked: MembershipChangeRequest,
@@ -119,10 +119,10 @@ pub(in crate::http) async fn handle_cluster_change(
     auth::check_origin(&head.headers)?;
     let options = MembershipRequestOptions::parse(&head.uri, caller.client.address, started)?;
     body::read_empty_body(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
-    plan_or_start(&app.node, &asked, &options).await
+    dry_run_or_begin_change(&app.node, &asked, &options).await
 }
 
-async fn plan_or_start(
+async fn dry_run_or_begin_change(
     node: &Node,
     asked: &MembershipChangeRequest,
     options: &MembershipRequestOptions,
@@ -221,7 +221,7 @@ fn plan_to_wire(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> 
         blocked: plan.blocked.iter().map(blocked_to_wire).collect(),
         warnings: plan.warnings.clone(),
         already: None,
-        hint: refused.then(|| suggest_alternative(plan, asked)),
+        hint: refused.then(|| hint_for_blocked_plan(plan, asked)),
     }
 }
 
@@ -316,7 +316,7 @@ fn change_error_to_problem(error: &MembershipChangeError, asked: &MembershipChan
             ErrorCode::ChangeConflict.with_detail(detail)
         }
         MembershipChangeError::Unsafe(plan) => {
-            ErrorCode::UnsafeChange.with_hint(detail, suggest_alternative(plan, asked))
+            ErrorCode::UnsafeChange.with_hint(detail, hint_for_blocked_plan(plan, asked))
         }
         MembershipChangeError::Outdated { .. } => ErrorCode::PlanOutdated.with_detail(detail),
         MembershipChangeError::Unavailable(_) => ErrorCode::ChangeUnavailable.with_detail(detail),
@@ -339,7 +339,7 @@ fn suggest_peer_port(named: &PeerAddress, asked: &MembershipChangeRequest) -> St
     format!("{command}   # adjust the port if its --peer differs")
 }
 
-fn suggest_alternative(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> String {
+fn hint_for_blocked_plan(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> String {
     if !plan.blocked.iter().all(|blocked| blocked.needs_another_node) {
         return "steadfast cluster status   # start the nodes that are down, then retry".to_owned();
     }
@@ -358,7 +358,7 @@ mod tests {
     use steadfast_codec::types::{LogTime, ShardId};
     use steadfast_raft::cluster::membership::changes::RedundantMembershipChange;
     use steadfast_raft::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
-    use steadfast_state::entry::membership::NodeAddresses;
+    use steadfast_state::entry::membership::PeerAndHttpAddresses;
     use steadfast_state::machine::meta::MembershipOperationRecord;
 
     use super::*;
@@ -515,7 +515,7 @@ mod tests {
 
     #[test]
     fn membership_history_json_shows_requester_and_reason() {
-        let addresses = NodeAddresses { peer: "d:7401".to_owned(), http: String::new() };
+        let addresses = PeerAndHttpAddresses { peer: "d:7401".to_owned(), http: String::new() };
         let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
         let mut progress = MembershipOperationProgress {
             operation: MembershipOperationId(41),

@@ -14,9 +14,9 @@ use steadfast_cli::api::{many, txn};
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::head;
-use super::metrics::{MetricsFormat, ProcessGauges};
+use super::metrics::{MemoryAndCertExpiryGauges, MetricsFormat};
 use super::problem::{self, ErrorCode};
 use super::query::QueryParams;
 use super::response::{HttpHandlerResult, json_response};
@@ -33,53 +33,53 @@ pub(super) mod users;
 mod view;
 
 /// Liveness probe. It checks nothing else, because a restart would not restore a quorum.
-pub(super) fn handle_livez(_: &HttpApp) -> HttpHandlerResult {
+pub(super) fn handle_livez(_: &HttpSharedState) -> HttpHandlerResult {
     Ok("alive\n".into_response())
 }
 
-pub(super) fn handle_readyz(app: &HttpApp) -> HttpHandlerResult {
+pub(super) fn handle_readyz(app: &HttpSharedState) -> HttpHandlerResult {
     let Some(why) = app.node.why_not_ready() else { return Ok("ready\n".into_response()) };
     // Rendered here, so that it gets a probe's `Allow` header too.
     Ok(problem::problem_response(&ErrorCode::NotReady.with_detail(why)))
 }
 
-pub(super) fn handle_metrics(app: &HttpApp, _: &HttpConnectionContext, request: &Request) -> HttpHandlerResult {
+pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, request: &Request) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
     let format = MetricsFormat::from_accept_header(request.headers());
     let certificate_s = app.tls.as_ref().map(TlsContext::seconds_left);
     let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_usage_by_part());
     memory_parts.push(("requests", memory.requests_held_bytes()));
-    let holdings = ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+    let holdings = MemoryAndCertExpiryGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
     let body = app.metrics.render(&app.node.render_metrics(), &holdings, format);
     Ok(([("content-type", format.content_type())], body).into_response())
 }
 
-pub(super) fn handle_version(_: &HttpApp) -> HttpHandlerResult {
+pub(super) fn handle_version(_: &HttpSharedState) -> HttpHandlerResult {
     let version = Version { version: env!("CARGO_PKG_VERSION").to_owned(), api: "v1".to_owned() };
     Ok(json_response(StatusCode::OK, &version))
 }
 
-pub(super) fn handle_openapi(app: &HttpApp) -> HttpHandlerResult {
+pub(super) fn handle_openapi(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(([("content-type", "application/json")], (app.openapi)()).into_response())
 }
 
-pub(super) fn handle_limits(app: &HttpApp) -> HttpHandlerResult {
-    let limits = effective_limits(app.node.settings(), app.capacity.connections.connections_max);
+pub(super) fn handle_limits(app: &HttpSharedState) -> HttpHandlerResult {
+    let limits = effective_limits(app.node.tuning(), app.capacity.connections.connections_max);
     Ok(json_response(StatusCode::OK, &limits))
 }
 
-pub(super) fn handle_routing(app: &HttpApp) -> HttpHandlerResult {
+pub(super) fn handle_routing(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(json_response(StatusCode::OK, &view::routing_to_wire(&app.node.routing_info())))
 }
 
-pub(super) fn handle_cluster_status(app: &HttpApp) -> HttpHandlerResult {
+pub(super) fn handle_cluster_status(app: &HttpSharedState) -> HttpHandlerResult {
     let certificate_days = app.tls.as_ref().map(TlsContext::days_left);
     let node = &app.node;
     let view = view::status_to_wire(&node.status(), &node.cluster_problems(), node.why_not_ready(), certificate_days);
     Ok(json_response(StatusCode::OK, &view))
 }
 
-pub(super) fn list_nodes(app: &HttpApp) -> HttpHandlerResult {
+pub(super) fn list_nodes(app: &HttpSharedState) -> HttpHandlerResult {
     let node = &app.node;
     Ok(json_response(
         StatusCode::OK,
@@ -87,7 +87,7 @@ pub(super) fn list_nodes(app: &HttpApp) -> HttpHandlerResult {
     ))
 }
 
-pub(super) fn list_shards(app: &HttpApp) -> HttpHandlerResult {
+pub(super) fn list_shards(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(json_response(StatusCode::OK, &view::shards_to_wire(&app.node.status(), &app.node.shard_reports())))
 }
 

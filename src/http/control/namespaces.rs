@@ -13,7 +13,7 @@ use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceError, Namespa
 use super::setting;
 use super::users::names_from_path;
 use crate::config::ByteSizeSetting;
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
@@ -25,13 +25,13 @@ const UNKNOWN_HINT: &str =
     "repeat the request; a change that `steadfast namespace list` shows reaches each shard once it has a leader";
 
 /// Shows the namespaces, as this node knows them.
-pub(in crate::http) fn handle_list_namespaces(app: &HttpApp) -> HttpHandlerResult {
+pub(in crate::http) fn handle_list_namespaces(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(namespaces_response(&app.node.namespaces()))
 }
 
 /// Creates or replaces a namespace.
 pub(in crate::http) async fn handle_set_namespace(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -43,12 +43,12 @@ pub(in crate::http) async fn handle_set_namespace(
 }
 
 pub(in crate::http) async fn handle_delete_namespace(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
-    let deadline = setting::check_request_head(app, request.uri(), request.headers())?;
+    let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
     edit_result_to_response(app, app.node.edit_namespaces(|all| all.delete(&name), deadline).await)
 }
 
@@ -80,7 +80,7 @@ fn invalid_namespace_error(detail: String) -> Box<Problem> {
 }
 
 fn edit_result_to_response(
-    app: &HttpApp,
+    app: &HttpSharedState,
     edited: Result<Result<NamespaceTable, NamespaceError>, RequestError>,
 ) -> HttpHandlerResult {
     match edited {

@@ -7,7 +7,7 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::time::Instant;
 
-use crate::http::app::HttpApp;
+use crate::http::app::HttpSharedState;
 use crate::http::problem::no_cluster;
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::{auth, body};
@@ -15,7 +15,11 @@ use crate::http::{auth, body};
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Validates the request head and returns the deadline.
-pub(super) fn check_request_head(app: &HttpApp, uri: &Uri, headers: &HeaderMap) -> Result<Instant, Box<Problem>> {
+pub(super) fn check_head_and_get_deadline(
+    app: &HttpSharedState,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Result<Instant, Box<Problem>> {
     auth::check_origin(headers)?;
     let timeout = QueryParams::parse(uri, &[QueryParam::Timeout])?.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     app.node.cluster_id().ok_or_else(no_cluster)?;
@@ -24,14 +28,14 @@ pub(super) fn check_request_head(app: &HttpApp, uri: &Uri, headers: &HeaderMap) 
 
 /// Reads a JSON body and returns it with the deadline.
 pub(super) async fn read_json_request<T: DeserializeOwned>(
-    app: &HttpApp,
+    app: &HttpSharedState,
     request: Request,
     example: &str,
 ) -> Result<(T, Instant), Box<Problem>> {
     let (head, body) = request.into_parts();
-    let deadline = check_request_head(app, &head.uri, &head.headers)?;
+    let deadline = check_head_and_get_deadline(app, &head.uri, &head.headers)?;
     body::require_json_type(&head.headers, example)?;
-    body::check_length(&head.headers, BODY_BYTES_MAX)?;
+    body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let bytes = body::read_body(body, BODY_BYTES_MAX, deadline).await?;
     Ok((body::parse_json_object(&bytes, example)?, deadline))
 }

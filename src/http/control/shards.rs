@@ -13,7 +13,7 @@ use steadfast_raft::node::replicas::snapshot::SnapshotRequestError;
 use tokio::time::Instant;
 
 use super::view;
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -31,7 +31,7 @@ const SNAPSHOT_EXAMPLE: &str = "send no body, or {} as application/json";
 
 /// Transfers a shard's leadership.
 pub(in crate::http) async fn transfer_leadership(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -42,15 +42,15 @@ pub(in crate::http) async fn transfer_leadership(
     let shard = shard_id_from_path(head.uri.path())?;
     let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
     let deadline = started + query.timeout(TRANSFER_TIMEOUT_DEFAULT)?;
-    body::check_length(&head.headers, BODY_BYTES_MAX)?;
-    let to = parse_transfer(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
+    body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
+    let to = parse_leader_transfer_target(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     node.transfer_leader(shard, to, deadline).await.map_err(|error| transfer_problem(&error))?;
     Ok(json_response(StatusCode::OK, &TransferAnswer { shard: shard.0, leader: to.0 }))
 }
 
 /// Takes a snapshot of the replica here.
 pub(in crate::http) async fn take_snapshot(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -69,7 +69,7 @@ pub(in crate::http) async fn take_snapshot(
 
 /// Returns the local replica's state hash, for comparing replicas.
 pub(in crate::http) async fn handle_shard_hash(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -89,7 +89,7 @@ fn shard_id_from_path(path: &str) -> Result<ShardId, Box<Problem>> {
     number.map(ShardId).ok_or_else(|| ErrorCode::NoSuchShard.with_detail(format!("{id:?} is not a shard ID")))
 }
 
-fn parse_transfer(bytes: &[u8]) -> Result<NodeId, Box<Problem>> {
+fn parse_leader_transfer_target(bytes: &[u8]) -> Result<NodeId, Box<Problem>> {
     let asked: TransferRequest = body::parse_json_object(bytes, TRANSFER_EXAMPLE)?;
     Ok(NodeId(asked.to))
 }
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn leader_transfer_body_parses_only_with_exactly_one_node() {
-        let parse = |body: &str| parse_transfer(body.as_bytes()).map_err(|problem| problem.status);
+        let parse = |body: &str| parse_leader_transfer_target(body.as_bytes()).map_err(|problem| problem.status);
         assert_eq!(parse(r#"{"to": 2}"#), Ok(NodeId(2)));
         for bad in ["", "{}", "[]", "2", r#"{"to": "2"}"#, r#"{"to": -1}"#, r#"{"to": 4294967296}"#] {
             assert_eq!(parse(bad), Err(400), "{bad}");

@@ -8,13 +8,13 @@ use steadfast_cli::api::users::{
     GrantView, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
 };
 use steadfast_raft::node::api::RequestError;
-use steadfast_state::entry::access::{RoleGrant, UserDirectory, UserRecord, UserToken};
+use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
 use tokio::time::Instant;
 
 use super::setting;
 use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
 use crate::access::secret;
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
@@ -26,13 +26,13 @@ const USER_EXAMPLE: &str = "send {\"roles\": [\"shop\"], \"password\": \"...\"} 
 const TOKEN_EXAMPLE: &str = "send {} or {\"ttl\": \"90d\", \"overlap\": \"1h\"} as application/json";
 
 /// Shows users and roles, as this node knows them.
-pub(in crate::http) fn handle_list_users(app: &HttpApp) -> HttpHandlerResult {
+pub(in crate::http) fn handle_list_users(app: &HttpSharedState) -> HttpHandlerResult {
     let unknown = |why| request_error_to_problem(&RequestError::NotApplied(why), ReadOrWrite::Read, &app.node.status());
     Ok(json_response(StatusCode::OK, &users_to_wire(app, &*app.node.users().map_err(unknown)?)))
 }
 
 pub(in crate::http) async fn handle_set_role(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -44,7 +44,7 @@ pub(in crate::http) async fn handle_set_role(
 }
 
 pub(in crate::http) async fn handle_set_user(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -75,7 +75,7 @@ pub(in crate::http) async fn handle_set_user(
 
 /// Creates a token, shown only this once.
 pub(in crate::http) async fn handle_create_token(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -92,13 +92,13 @@ pub(in crate::http) async fn handle_create_token(
 }
 
 /// Deletes the role, user or token that the path names.
-pub(in crate::http) async fn handle_delete(
-    app: &HttpApp,
+pub(in crate::http) async fn delete_user_role_or_token(
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
     let [name, token] = names_from_path(&request);
-    let deadline = setting::check_request_head(app, request.uri(), request.headers())?;
+    let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
     let edit = match () {
         () if request.uri().path().starts_with("/v1/roles/") => AclChange::DeleteRole(&name),
         () if token.is_empty() => AclChange::DeleteUser(&name),
@@ -115,13 +115,13 @@ pub(super) fn names_from_path(request: &Request) -> [String; 2] {
     })
 }
 
-async fn apply_acl_change(app: &HttpApp, edit: &AclChange<'_>, deadline: Instant) -> HttpHandlerResult {
+async fn apply_acl_change(app: &HttpSharedState, edit: &AclChange<'_>, deadline: Instant) -> HttpHandlerResult {
     let users =
         app.authenticator.change_acl(&app.node, edit, deadline).await.map_err(|it| acl_error_to_problem(app, &it))?;
     Ok(json_response(StatusCode::OK, &users_to_wire(app, &users)))
 }
 
-fn acl_error_to_problem(app: &HttpApp, error: &AclChangeError) -> Box<Problem> {
+fn acl_error_to_problem(app: &HttpSharedState, error: &AclChangeError) -> Box<Problem> {
     let (detail, hint) = (error.to_string(), "GET /v1/users shows users, tokens and roles");
     match error {
         AclChangeError::Invalid(_) => ErrorCode::BadUser.with_detail(detail),
@@ -131,9 +131,9 @@ fn acl_error_to_problem(app: &HttpApp, error: &AclChangeError) -> Box<Problem> {
     }
 }
 
-fn parse_grant(asked: &RoleRequest) -> Result<RoleGrant, AclChangeError> {
-    let prefixes = |list: &[String]| list.iter().map(|it| edit::parse_prefix(it)).collect::<Result<_, _>>();
-    let mut grant = RoleGrant {
+fn parse_grant(asked: &RoleRequest) -> Result<RolePermissions, AclChangeError> {
+    let prefixes = |list: &[String]| list.iter().map(|it| edit::parse_acl_prefix_pattern(it)).collect::<Result<_, _>>();
+    let mut grant = RolePermissions {
         is_admin: asked.admin,
         read: prefixes(&asked.read)?,
         write: prefixes(&asked.write)?,
@@ -141,7 +141,7 @@ fn parse_grant(asked: &RoleRequest) -> Result<RoleGrant, AclChangeError> {
         channels: prefixes(&asked.channels)?,
         commands: asked.commands.iter().map(|it| normalize_acl_command_rule(it)).collect::<Result<_, _>>()?,
     };
-    if asked.admin && grant != (RoleGrant { is_admin: true, ..RoleGrant::default() }) {
+    if asked.admin && grant != (RolePermissions { is_admin: true, ..RolePermissions::default() }) {
         let why = "an administrator has full access: prefixes and rules do not apply";
         return Err(AclChangeError::Invalid(why.to_owned()));
     }
@@ -152,7 +152,7 @@ fn parse_grant(asked: &RoleRequest) -> Result<RoleGrant, AclChangeError> {
     Ok(grant)
 }
 
-fn grant_to_wire(grant: &RoleGrant) -> GrantView {
+fn grant_to_wire(grant: &RolePermissions) -> GrantView {
     let starred = |list: &[String]| list.iter().map(|prefix| format!("{prefix}*")).collect();
     GrantView {
         admin: grant.is_admin,
@@ -164,7 +164,7 @@ fn grant_to_wire(grant: &RoleGrant) -> GrantView {
     }
 }
 
-fn users_to_wire(app: &HttpApp, users: &UserDirectory) -> UsersView {
+fn users_to_wire(app: &HttpSharedState, users: &UserDirectory) -> UsersView {
     let now_ms = app.node.wall_ms();
     let token = |it: &UserToken| TokenView {
         name: it.name.clone(),

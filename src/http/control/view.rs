@@ -2,18 +2,18 @@
 
 use steadfast_cli::api::{cluster as wire, routing};
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole};
-use steadfast_raft::cluster::status::health::ClusterProblems;
+use steadfast_raft::cluster::status::health::UnreadyNodesAndWarnings;
 use steadfast_raft::cluster::status::warnings::ClusterWarning;
 use steadfast_raft::node::api::{
-    BootstrapResponse, LocalClusterStatus, LocalShardStatus, NodeReport, NodeStatus, ReplicaStateHash, RoutingInfo,
-    ShardReport, ShardRoute,
+    BootstrapResponse, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
+    ReplicaStateHash, ShardReport, ShardRoute,
 };
 use steadfast_raft::transport::exchange::ReplicaReport;
 use steadfast_state::machine::meta::NodePhase;
 
 pub(super) fn status_to_wire(
     status: &LocalClusterStatus,
-    conditions: &ClusterProblems,
+    conditions: &UnreadyNodesAndWarnings,
     unready: Option<String>,
     certificate_days: Option<u64>,
 ) -> wire::ClusterView {
@@ -46,7 +46,7 @@ fn warning_to_wire(warning: &ClusterWarning) -> wire::Warning {
 pub(super) fn nodes_to_wire(
     status: &LocalClusterStatus,
     facts: &[NodeReport],
-    conditions: &ClusterProblems,
+    conditions: &UnreadyNodesAndWarnings,
 ) -> wire::NodesView {
     let both = status.nodes.iter().filter_map(|it| Some((it, facts.iter().find(|of| of.node == it.node)?)));
     wire::NodesView {
@@ -67,7 +67,7 @@ pub(super) fn shards_to_wire(status: &LocalClusterStatus, facts: &[ShardReport])
     }
 }
 
-pub(super) fn routing_to_wire(known: &RoutingInfo) -> routing::Routing {
+pub(super) fn routing_to_wire(known: &ClientRoutingTable) -> routing::Routing {
     let node = |(id, http): &(NodeId, String)| routing::Node { id: id.0, http: http.clone() };
     routing::Routing {
         cluster: known.cluster.map(|cluster| cluster.to_string()),
@@ -87,7 +87,7 @@ pub(super) fn hash_to_wire(hash: ReplicaStateHash) -> wire::ShardHash {
     wire::ShardHash { shard: shard.0, applied: applied.map(position_to_wire), hash: format!("{hash:032x}") }
 }
 
-fn node_to_wire(node: &NodeStatus, conditions: &ClusterProblems) -> wire::NodeView {
+fn node_to_wire(node: &NodeReachability, conditions: &UnreadyNodesAndWarnings) -> wire::NodeView {
     wire::NodeView {
         id: node.node.0,
         state: match node.phase {
@@ -107,7 +107,11 @@ fn node_to_wire(node: &NodeStatus, conditions: &ClusterProblems) -> wire::NodeVi
     }
 }
 
-fn node_details_to_wire(status: &NodeStatus, facts: &NodeReport, conditions: &ClusterProblems) -> wire::NodeDetails {
+fn node_details_to_wire(
+    status: &NodeReachability,
+    facts: &NodeReport,
+    conditions: &UnreadyNodesAndWarnings,
+) -> wire::NodeDetails {
     let told = facts.report_age_ms.is_some();
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let count =
@@ -119,7 +123,7 @@ fn node_details_to_wire(status: &NodeStatus, facts: &NodeReport, conditions: &Cl
         version: text(&facts.build),
         told_ms_ago: facts.report_age_ms,
         replicas: told.then(|| count(false)),
-        leads: (facts.is_fresh() && status.unreachable.is_none()).then(|| count(true)),
+        leads: (facts.is_recently_received() && status.unreachable.is_none()).then(|| count(true)),
         lag_entries: facts.lag_entries,
         data_bytes: told.then(|| facts.replicas.iter().map(|replica| replica.bytes).sum()),
         disk_free_bytes: has_disk.then_some(facts.disk_free_bytes),
@@ -205,7 +209,7 @@ mod tests {
             stopping: false,
             map_version: SlotMapEpoch(41),
             paused: true,
-            nodes: vec![NodeStatus {
+            nodes: vec![NodeReachability {
                 node: NodeId(2),
                 phase: NodePhase::Draining,
                 peer: PeerAddress("b:7401".to_owned()),
@@ -227,7 +231,7 @@ mod tests {
             }],
         };
         let (message, advice) = ("full".to_owned(), "delete".to_owned());
-        let conditions = ClusterProblems {
+        let conditions = UnreadyNodesAndWarnings {
             unready: [(NodeId(2), "behind".to_owned())].into(),
             warnings: vec![ClusterWarning { code: "memory-full", nodes: vec![NodeId(2)], message, advice }],
         };
@@ -292,7 +296,7 @@ mod tests {
 
     #[test]
     fn peer_view_holds_only_what_the_peer_reported() {
-        let heard = NodeStatus {
+        let heard = NodeReachability {
             node: NodeId(2),
             phase: NodePhase::Draining,
             peer: PeerAddress("b:7401".to_owned()),
@@ -300,8 +304,13 @@ mod tests {
             heard_ms_ago: Some(12),
             unreachable: None,
         };
-        let never =
-            NodeStatus { node: NodeId(3), phase: NodePhase::Joining, http: None, heard_ms_ago: None, ..heard.clone() };
+        let never = NodeReachability {
+            node: NodeId(3),
+            phase: NodePhase::Joining,
+            http: None,
+            heard_ms_ago: None,
+            ..heard.clone()
+        };
         let status = LocalClusterStatus {
             member: Some((ClusterId(0xabc), NodeId(1))),
             stopping: false,
@@ -322,7 +331,7 @@ mod tests {
             replicas: Vec::new(),
             lag_entries: None,
         };
-        let conditions = ClusterProblems::default();
+        let conditions = UnreadyNodesAndWarnings::default();
         let json = serde_json::to_value(nodes_to_wire(&status, &[told.clone(), untold], &conditions));
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc", "node": 1, "age_ms": 0,
@@ -342,7 +351,7 @@ mod tests {
         // A silent node's shards may have other leaders by now.
         let silent = NodeReport { report_age_ms: Some(60_000), ..told.clone() };
         let unreachable = Some(UnreachableReason { for_ms: 5, why: "connection refused".to_owned() });
-        let dead = NodeStatus { unreachable, ..status.nodes[0].clone() };
+        let dead = NodeReachability { unreachable, ..status.nodes[0].clone() };
         for (status, told) in [(&status.nodes[0], &silent), (&dead, &told)] {
             let view = node_details_to_wire(status, told, &conditions);
             assert_eq!((view.replicas, view.leads), (Some(2), None));
@@ -358,7 +367,7 @@ mod tests {
     #[test]
     fn routing_table_json_gives_a_shards_slots_replicas_and_leader() {
         let slot = |number| steadfast_codec::types::Slot::new(number).expect("a slot");
-        let routing = RoutingInfo {
+        let routing = ClientRoutingTable {
             cluster: Some(ClusterId(0xabc)),
             epoch: SlotMapEpoch(4),
             age_ms: Some(30),

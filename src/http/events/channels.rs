@@ -14,7 +14,9 @@ use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::{MessageDelivery, Subscriber, SubscriptionKind, SubscriptionLimitError};
+use steadfast_raft::service::pubsub::{
+    MessageWithMatchedPattern, Subscriber, SubscriptionKind, SubscriptionLimitError,
+};
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
@@ -22,14 +24,14 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 use crate::http::{auth, body};
 
 pub(in crate::http) async fn handle_publish(
-    app: &HttpApp,
+    app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -39,7 +41,7 @@ pub(in crate::http) async fn handle_publish(
     let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let refuse = |detail| ErrorCode::BadParameter.with_hint(detail, "POST /v1/publish?channel=news");
     let channel = query.get(QueryParam::Channel).ok_or_else(|| refuse("no channel given".into()))?;
-    body::check_length(&head.headers, limits::VALUE_BYTES_MAX)?;
+    body::check_length_and_encoding(&head.headers, limits::VALUE_BYTES_MAX)?;
     app.node.cluster_id().ok_or_else(no_cluster)?;
     let message = body::read_body(body, limits::VALUE_BYTES_MAX, deadline).await?;
     check_channel_access(&app.node, &CommandPermission::PUBLISH, channel.as_bytes())?;
@@ -49,7 +51,7 @@ pub(in crate::http) async fn handle_publish(
 }
 
 pub(in crate::http) fn handle_subscribe(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: &Request,
 ) -> HttpHandlerResult {
@@ -72,11 +74,11 @@ struct HttpSubscription {
     /// Notified when the subscriber is too far behind.
     dropped: Arc<Notify>,
     framing: EventFraming,
-    unsent: Option<UnsentPayload>,
+    unsent: Option<PubSubMessageRemainder>,
 }
 
 /// The rest of a message whose event has begun.
-struct UnsentPayload {
+struct PubSubMessageRemainder {
     bytes: Bytes,
     is_text: bool,
 }
@@ -118,8 +120,8 @@ impl HttpSubscription {
     }
 
     /// Returns the client's rights, if they still allow the subscription.
-    fn check_rights(&mut self) -> Result<Option<UserRights>, AccessDenied> {
-        let rights = self.node.caller_rights()?;
+    fn reauthorize_subscriptions(&mut self) -> Result<Option<UserRights>, AccessDenied> {
+        let rights = self.node.caller_rights_if_restricted()?;
         self.subscriber.reauthorize(rights.as_ref())?;
         Ok(rights)
     }
@@ -130,9 +132,9 @@ impl HttpSubscription {
 
     /// Takes the next message and writes its event up to the payload's opening quote. All messages
     /// pass through here.
-    fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<UnsentPayload> {
-        let rights = self.check_rights().ok()?;
-        let MessageDelivery { message, pattern } = loop {
+    fn dequeue_and_encode_event_head(&mut self, out: &mut Vec<u8>) -> Option<PubSubMessageRemainder> {
+        let rights = self.reauthorize_subscriptions().ok()?;
+        let MessageWithMatchedPattern { message, pattern } = loop {
             let next = self.subscriber.take_messages(1).first()?;
             if rights.as_ref().is_none_or(|it| it.may_receive(&next.message.channel, &next.message.payload)) {
                 break next;
@@ -146,14 +148,14 @@ impl HttpSubscription {
         out.extend_from_slice(self.framing.delimiters().0);
         out.extend_from_slice(object.strip_suffix(b"}").expect("it is an object"));
         out.extend_from_slice(if is_text { b",\"message\":\"" } else { b",\"message64\":\"" });
-        Some(UnsentPayload { bytes: message.payload.clone(), is_text })
+        Some(PubSubMessageRemainder { bytes: message.payload.clone(), is_text })
     }
 
     /// Encodes a chunk of the messages that wait. It is empty if none does.
     fn encode_queued(&mut self) -> Vec<u8> {
         let mut chunk = Vec::new();
         while chunk.len() < limits::EVENT_CHUNK_BYTES
-            && let Some(mut payload) = self.unsent.take().or_else(|| self.begin_message(&mut chunk))
+            && let Some(mut payload) = self.unsent.take().or_else(|| self.dequeue_and_encode_event_head(&mut chunk))
         {
             payload.encode_chunk(&mut chunk);
             if payload.bytes.is_empty() {
@@ -167,7 +169,7 @@ impl HttpSubscription {
     }
 }
 
-impl UnsentPayload {
+impl PubSubMessageRemainder {
     /// Moves a piece into a JSON string: whole characters, or whole groups of three bytes for base64.
     fn encode_chunk(&mut self, out: &mut Vec<u8>) {
         let mut piece = &self.bytes[..self.bytes.len().min(limits::EVENT_CHUNK_BYTES / 4 * 3)];
@@ -190,7 +192,7 @@ impl HttpEventStreamProducer for HttpSubscription {
             if !chunk.is_empty() {
                 return Ok(chunk);
             }
-            self.check_rights().map_err(|denied| denied.to_string())?;
+            self.reauthorize_subscriptions().map_err(|denied| denied.to_string())?;
             tokio::select! {
                 biased;
                 () = self.dropped.notified() => {
@@ -217,13 +219,13 @@ impl HttpEventStreamProducer for HttpSubscription {
 mod tests {
     use axum::http::{HeaderMap, Uri};
     use http_body_util::BodyExt;
-    use steadfast_state::entry::access::RoleGrant;
+    use steadfast_state::entry::access::RolePermissions;
     use tokio::sync::watch;
 
     use super::*;
     use crate::access::edit::AclChange;
     use crate::access::tests::change_acl;
-    use crate::http::fixture::with_connection;
+    use crate::http::fixture::run_test_on_in_memory_http;
     use crate::listener::{DrainSignal, ShutdownPhase};
     use crate::resp::tests::with_node;
 
@@ -275,10 +277,11 @@ mod tests {
 
     #[test]
     fn subscription_ends_when_its_user_loses_the_command() {
-        with_connection(1, async |connection| {
+        run_test_on_in_memory_http(1, async |connection| {
             let stream = connection.send_request(Some("writer"), "GET /v1/subscribe?channel=app:a", "").await;
             let (channels, commands) = (vec!["app:".to_owned()], vec!["+publish".to_owned()]);
-            let less = AclChange::SetRole("writer", RoleGrant { channels, commands, ..RoleGrant::default() });
+            let less =
+                AclChange::SetRole("writer", RolePermissions { channels, commands, ..RolePermissions::default() });
             change_acl(&connection.app.authenticator, &connection.app.node, &less).await.unwrap();
             connection.request_text("admin", "POST /v1/publish?channel=app:a", "secret").await;
             let mut body = stream.into_body();

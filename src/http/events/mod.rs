@@ -17,13 +17,13 @@ pub(super) mod watch;
 
 /// Keeps a browser's `EventSource` alive. It reconnects after a stream has ended, but gives up for
 /// good at any status other than 200. So a transient failure is sent as a stream that ends at once.
-pub(super) enum SseReconnect {
+pub(super) enum SseRetryOnFailure {
     /// A watch, and the position that it asked for, if any.
     Watch(String),
     Subscription,
 }
 
-impl SseReconnect {
+impl SseRetryOnFailure {
     pub(super) fn for_request(route: &HttpRoute, request: &Request) -> Option<Self> {
         let is_server_sent = || EventFraming::from_accept_header(request.headers()) == EventFraming::ServerSent;
         match route.name {
@@ -36,7 +36,7 @@ impl SseReconnect {
     }
 
     /// Returns the response that replaces a problem, unless a retry would fail too.
-    pub(super) fn response_for_problem(self, problem: &Problem) -> Option<Response> {
+    pub(super) fn end_event_if_retryable(self, problem: &Problem) -> Option<Response> {
         if !matches!(problem.status, 429 | 503) {
             return None;
         }

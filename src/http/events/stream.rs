@@ -108,7 +108,7 @@ impl AdmittedEventStream {
             let (mut stream, mut source) = open?;
             let chunk = tokio::select! {
                 biased;
-                () = stream.draining.wait(), if source.is_between_events() => {
+                () = stream.draining.wait_for_drain_or_client_eof(), if source.is_between_events() => {
                     Err("the node or the connection is closing".to_owned())
                 }
                 chunk = source.next_chunk() => chunk,

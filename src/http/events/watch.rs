@@ -9,12 +9,12 @@ use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchItem};
+use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::time::Instant;
 
 use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
-use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
@@ -28,7 +28,7 @@ struct WatchEventProducer {
 }
 
 pub(in crate::http) async fn handle_watch(
-    app: &HttpApp,
+    app: &HttpSharedState,
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
@@ -74,12 +74,14 @@ fn watch_error_to_problem(error: OpenWatchError, node: &Node) -> Box<Problem> {
 }
 
 impl WatchEventProducer {
-    fn render(&self, item: Option<WatchItem>) -> Vec<u8> {
+    fn render(&self, item: Option<WatchEventOrGap>) -> Vec<u8> {
         let blank = WatchEvent::default();
         self.encode(match item {
             None => WatchEvent { kind: WatchEventKind::Progress, ..blank },
-            Some(WatchItem::Gap(shard)) => WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank },
-            Some(WatchItem::Event(shard, KeyEvent { key, effect, operation, revision })) => {
+            Some(WatchEventOrGap::Gap(shard)) => {
+                WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank }
+            }
+            Some(WatchEventOrGap::Event(shard, KeyEvent { key, effect, operation, revision })) => {
                 let kind = match effect {
                     KeyEffect::Put { .. } => WatchEventKind::Put,
                     KeyEffect::Deleted | KeyEffect::Emptied => WatchEventKind::Delete,
@@ -95,7 +97,7 @@ impl WatchEventProducer {
     }
 
     fn encode(&self, mut event: WatchEvent) -> Vec<u8> {
-        event.position = self.watch.position();
+        event.position = self.watch.resume_token();
         self.framing.encode(Some(&event.position), &event)
     }
 }

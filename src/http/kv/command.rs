@@ -12,7 +12,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
@@ -44,7 +44,7 @@ impl HttpCommandQueryParams {
         let query = QueryParams::parse(uri, &known)?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         let consistency = request::parse_consistency(&query)?;
-        body::check_length(headers, BODY_BYTES_MAX)?;
+        body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
         Ok(Self { consistency, timeout, route })
     }
 }
@@ -61,11 +61,11 @@ fn bad_command_error(why: String) -> Box<Problem> {
     ErrorCode::BadCommand.with_hint(why, EXAMPLE)
 }
 
-pub(super) async fn build_call(
+pub(super) async fn authorize_and_parse_call(
     node: &Node,
     mut words: Vec<Bytes>,
     deadline: Instant,
-) -> Result<RedisCall, Box<Problem>> {
+) -> Result<RedisOpcodeAndArgs, Box<Problem>> {
     let rest = words.split_off(1);
     // Check the name as sent: parsing rewrites some commands into others.
     if let Some((number, _)) = CommandSpec::by_name(&words[0]) {
@@ -74,7 +74,7 @@ pub(super) async fn build_call(
     }
     // Parsing copies the function's code from this node, which may have missed a replacement.
     if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
-        let synced = Box::pin(node.sync_libraries(deadline)).await;
+        let synced = Box::pin(node.wait_for_latest_libraries(deadline)).await;
         synced.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &node.status()))?;
     }
     node.parse_call(&words[0], rest).map_err(|why| bad_command_error(why.to_string()))
@@ -89,31 +89,31 @@ fn arg_bytes(word: &Value) -> Option<Bytes> {
 }
 
 /// Returns a reply in a form that fits JSON, or why the command was not executed.
-pub(super) fn reply_to_json(output: &CallReply) -> Result<Word, Box<Problem>> {
+pub(super) fn reply_to_json(output: &RedisReply) -> Result<Word, Box<Problem>> {
     Ok(match output {
-        CallReply::Nil => Word::Nil,
-        CallReply::WithMessages(response, _) => reply_to_json(response)?,
-        CallReply::Done => Word::Text("OK".to_owned()),
-        CallReply::Status(text) => Word::Text(text.clone().into_owned()),
-        CallReply::Integer(number) => Word::of_integer(*number),
-        CallReply::Bytes(bytes) => Word::of(bytes),
-        CallReply::Number(text) => Word::Text(text.clone()),
-        CallReply::List(list) | CallReply::Set(list) => {
+        RedisReply::Nil => Word::Nil,
+        RedisReply::WithMessages(response, _) => reply_to_json(response)?,
+        RedisReply::Done => Word::Text("OK".to_owned()),
+        RedisReply::Status(text) => Word::Text(text.clone().into_owned()),
+        RedisReply::Integer(number) => Word::of_integer(*number),
+        RedisReply::Bytes(bytes) => Word::of(bytes),
+        RedisReply::Number(text) => Word::Text(text.clone()),
+        RedisReply::List(list) | RedisReply::Set(list) => {
             Word::List(list.iter().map(reply_to_json).collect::<Result<_, _>>()?)
         }
-        CallReply::Map(pairs) | CallReply::Pairs(pairs) => {
+        RedisReply::Map(pairs) | RedisReply::Pairs(pairs) => {
             let words = pairs.iter().flat_map(|(name, output)| [reply_to_json(name), reply_to_json(output)]);
             Word::List(words.collect::<Result<_, _>>()?)
         }
-        CallReply::Named(pairs) => {
+        RedisReply::Named(pairs) => {
             let pair =
-                |(name, of): &(CallReply, CallReply)| Ok(Word::List(vec![reply_to_json(name)?, reply_to_json(of)?]));
+                |(name, of): &(RedisReply, RedisReply)| Ok(Word::List(vec![reply_to_json(name)?, reply_to_json(of)?]));
             Word::List(pairs.iter().map(pair).collect::<Result<_, Box<Problem>>>()?)
         }
-        CallReply::Failed(why) => {
+        RedisReply::Failed(why) => {
             return Err(ErrorCode::CommandFailed.with_detail(why.to_string()));
         }
-        CallReply::Error(why) => {
+        RedisReply::Error(why) => {
             // From a script or a full Bloom filter. `not_applied` would invite a retry, and released clients cannot
             // parse a third outcome.
             let title = "The command ran and returned an error";
@@ -133,10 +133,10 @@ mod tests {
     fn command_errors_that_may_keep_writes_map_to_an_unknown_outcome() {
         let outcome = |output| reply_to_json(&output).expect_err("it is an error").outcome;
         let why = || "ERR a".to_owned();
-        assert_eq!(outcome(CallReply::Failed("a".into())), Outcome::NotApplied);
-        assert_eq!(outcome(CallReply::Error(why())), Outcome::Unknown);
-        assert_eq!(outcome(CallReply::List(vec![CallReply::Error(why())])), Outcome::Unknown);
-        let problem = reply_to_json(&CallReply::Error(why())).expect_err("it is an error");
+        assert_eq!(outcome(RedisReply::Failed("a".into())), Outcome::NotApplied);
+        assert_eq!(outcome(RedisReply::Error(why())), Outcome::Unknown);
+        assert_eq!(outcome(RedisReply::List(vec![RedisReply::Error(why())])), Outcome::Unknown);
+        let problem = reply_to_json(&RedisReply::Error(why())).expect_err("it is an error");
         assert_eq!(problem.title, "The command ran and returned an error");
     }
 }

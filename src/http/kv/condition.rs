@@ -13,7 +13,7 @@ use steadfast_state::entry::request::Predicate;
 use crate::http::problem::ErrorCode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WriteEtag {
+enum WritePreconditionEtag {
     /// `*`: any version.
     Any,
     /// `"7"`: this one.
@@ -34,26 +34,26 @@ pub(super) struct ReadPreconditions {
     pub(super) if_none_match: Option<ReadEtags>,
 }
 
-pub(super) fn put_condition(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
+pub(super) fn parse_put_precondition(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
     let only = "a write accepts only If-None-Match: *, meaning that the key must not exist";
     let both = "If-Match and If-None-Match contradict each other";
     match (parse_write_etag(headers, &IF_MATCH)?, parse_write_etag(headers, &IF_NONE_MATCH)?) {
         (None, None) => Ok(None),
         (Some(tag), None) => Ok(Some(tag.to_if_match_condition())),
-        (None, Some(WriteEtag::Any)) => Ok(Some(Predicate::Absent)),
-        (None, Some(WriteEtag::Is(_))) => {
+        (None, Some(WritePreconditionEtag::Any)) => Ok(Some(Predicate::Absent)),
+        (None, Some(WritePreconditionEtag::Is(_))) => {
             Err(bad_condition_error(only, "send If-None-Match: *, or an ETag in If-Match"))
         }
         (Some(_), Some(_)) => Err(bad_condition_error(both, "send one of them")),
     }
 }
 
-pub(super) fn delete_condition(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
+pub(super) fn parse_delete_precondition(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
     if headers.contains_key(IF_NONE_MATCH) {
         let detail = "If-None-Match applies to GET and PUT, not DELETE";
         return Err(bad_condition_error(detail, "omit it, or send an ETag in If-Match"));
     }
-    Ok(parse_write_etag(headers, &IF_MATCH)?.map(WriteEtag::to_if_match_condition))
+    Ok(parse_write_etag(headers, &IF_MATCH)?.map(WritePreconditionEtag::to_if_match_condition))
 }
 
 /// Returns a read's conditions. curl sends `If-None-Match: ""` when it has no ETag yet.
@@ -111,7 +111,7 @@ fn parse_etag_list(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>)
 }
 
 /// Reads one of the two headers of a write.
-fn parse_write_etag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<WriteEtag>, Box<Problem>> {
+fn parse_write_etag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<WritePreconditionEtag>, Box<Problem>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     match (parse_etag(value), values.next()) {
@@ -126,10 +126,10 @@ fn parse_write_etag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Wri
 }
 
 /// Reads `*` or one ETag exactly as [`super::response`] writes it.
-fn parse_etag(value: &HeaderValue) -> Option<WriteEtag> {
+fn parse_etag(value: &HeaderValue) -> Option<WritePreconditionEtag> {
     match value.as_bytes() {
-        b"*" => Some(WriteEtag::Any),
-        [b'"', digits @ .., b'"'] => parse_revision(digits).map(WriteEtag::Is),
+        b"*" => Some(WritePreconditionEtag::Any),
+        [b'"', digits @ .., b'"'] => parse_revision(digits).map(WritePreconditionEtag::Is),
         _ => None,
     }
 }
@@ -143,7 +143,7 @@ fn parse_revision(digits: &[u8]) -> Option<Revision> {
     str::from_utf8(digits).ok()?.parse().ok().map(Revision)
 }
 
-impl WriteEtag {
+impl WritePreconditionEtag {
     fn to_if_match_condition(self) -> Predicate {
         match self {
             Self::Any => Predicate::Present,

@@ -39,9 +39,9 @@ impl IncrParams {
         let route = request::parse_route_header(headers)?;
         let query = request::parse_query(uri, PATH, &[QueryParam::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-        let condition = condition::put_condition(headers)?;
+        let condition = condition::parse_put_precondition(headers)?;
         let key = request::key_from_target(uri, PATH, &query)?;
-        body::check_length(headers, BODY_BYTES_MAX)?;
+        body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
         Ok(Self { key, condition, timeout, route })
     }
 
@@ -82,13 +82,13 @@ pub(super) fn build_increment(key: Key, asked: &IncrRequest) -> Result<Increment
 /// Executes a write. If a counter hit its bound, also returns its TTL, after which it resets.
 ///
 /// That takes a separate read, because older releases do not forward the TTL.
-pub(in crate::http) async fn write_with_reset_ttl(
+pub(in crate::http) async fn write_and_get_ttl_if_bound_hit(
     node: &Node,
     mut request: WriteRequest,
     deadline: Instant,
 ) -> Result<(ShardResponse<WriteResult>, Option<u64>), RequestError> {
     let written = node.write(&mut request, deadline).await?;
-    let Some(key) = key_at_bound(&request, &written.body).cloned() else {
+    let Some(key) = key_of_out_of_bounds_incr(&request, &written.body).cloned() else {
         return Ok((written, None));
     };
     // The response is correct without it.
@@ -98,7 +98,7 @@ pub(in crate::http) async fn write_with_reset_ttl(
 }
 
 /// Returns the key whose counter would exceed its bound.
-fn key_at_bound<'a>(request: &'a WriteRequest, result: &WriteResult) -> Option<&'a Key> {
+fn key_of_out_of_bounds_incr<'a>(request: &'a WriteRequest, result: &WriteResult) -> Option<&'a Key> {
     let WriteResult::Aborted { succeeded, index, reason } = *result else { return None };
     let AbortReason::Increment(IncrementError::OutOfBounds { .. }) = reason else { return None };
     let skipped = if succeeded { 0 } else { request.commands.len() };

@@ -2,25 +2,25 @@
 //! `If-Match` of its PUT; the others wait for that.
 
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{CacheFillLeaseDurations, GetOrLeaseResult, LongPollReadError};
+use steadfast_raft::service::blocking::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollReadError};
 
 use super::wait::LongPoll;
 use crate::listener::DrainSignal;
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CacheFillLeaseRead {
+pub(super) struct GetOrLeaseParams {
     /// The key, and how long to wait for another client's fetch.
     pub(super) wait: LongPoll,
-    pub(super) timing: CacheFillLeaseDurations,
+    pub(super) timing: FillLeaseAndStaleDurations,
 }
 
-pub(super) async fn read_or_lease(
+pub(super) async fn get_or_acquire_fill_lease(
     node: &Node,
-    fetch: &CacheFillLeaseRead,
+    fetch: &GetOrLeaseParams,
     mut draining: DrainSignal,
 ) -> Result<GetOrLeaseResult, LongPollReadError> {
-    node.get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait()).await
+    node.get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait_for_drain_or_client_eof()).await
 }
 
 #[cfg(test)]
@@ -62,11 +62,11 @@ mod tests {
     async fn request_lease(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> GetOrLeaseResult {
         let (versions, wait_max, timeout) = (ReadPreconditions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] = [revalidate_s, error_s].map(Duration::from_secs);
-        let timing = CacheFillLeaseDurations { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
-        let fetch = CacheFillLeaseRead { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
+        let timing = FillLeaseAndStaleDurations { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
+        let fetch = GetOrLeaseParams { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
         let phase = watch::Sender::default();
         let draining = DrainSignal::new(phase.subscribe(), None);
-        let read = Box::pin(read_or_lease(node, &fetch, draining));
+        let read = Box::pin(get_or_acquire_fill_lease(node, &fetch, draining));
         read.await.expect("it is answered")
     }
 

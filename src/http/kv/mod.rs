@@ -9,11 +9,11 @@ use steadfast_codec::types::Value;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::LongPollReadError;
-use steadfast_state::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpConnectionContext};
+use super::app::{HttpConnectionContext, HttpSharedState};
 use super::body;
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::response::HttpHandlerResult;
@@ -31,13 +31,13 @@ mod wait;
 
 pub(super) use response::abort_problem;
 
-pub(super) use incr::write_with_reset_ttl;
+pub(super) use incr::write_and_get_ttl_if_bound_hit;
 use request::{KeyOperation, KeyRequestParams};
 pub(super) use request::{parse_consistency, parse_route_header, parse_ttl};
 
 /// Reads a key, or waits for it.
 pub(super) fn handle_get<'a>(
-    app: &'a HttpApp,
+    app: &'a HttpSharedState,
     caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
@@ -45,7 +45,7 @@ pub(super) fn handle_get<'a>(
 }
 
 pub(super) fn handle_put<'a>(
-    app: &'a HttpApp,
+    app: &'a HttpSharedState,
     caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
@@ -53,7 +53,7 @@ pub(super) fn handle_put<'a>(
 }
 
 pub(super) fn handle_delete<'a>(
-    app: &'a HttpApp,
+    app: &'a HttpSharedState,
     caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
@@ -61,7 +61,7 @@ pub(super) fn handle_delete<'a>(
 }
 
 async fn run_key_request(
-    app: &HttpApp,
+    app: &HttpSharedState,
     draining: &DrainSignal,
     request: Request,
     parse: fn(&Uri, &HeaderMap) -> Result<KeyRequestParams, Box<Problem>>,
@@ -75,27 +75,27 @@ async fn run_key_request(
         KeyOperation::Get { key, consistency, versions } => {
             let read = || async {
                 match node.get(key.clone(), consistency, deadline).await {
-                    Ok(read) => Ok(response::read_response(read, &versions)),
+                    Ok(read) => Ok(response::render_get_response(read, &versions)),
                     Err(error) => error_or_redirect(&error, ReadOrWrite::Read, &node, &head.uri),
                 }
             };
-            return app.capacity.read_within_budget(deadline, read).await;
+            return app.capacity.read_within_response_budget(deadline, read).await;
         }
         KeyOperation::Wait(wait) => {
             let waited = Box::pin(wait::wait_and_read(&node, &wait, draining.clone())).await;
             return match waited {
                 Ok(read) => Ok(response::long_poll_response(read, &wait.versions)),
-                Err(error) => map_wait_error(&error, &node, &head.uri),
+                Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
             };
         }
         KeyOperation::GetOrLease(fetch) => {
             // Others would wait for a value from a client that cannot store it.
             let may_store = node.authorize(|it| it.check_access(&CommandPermission::SET, [fetch.wait.key.as_bytes()]));
             may_store.map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
-            let fetched = Box::pin(lease::read_or_lease(&node, &fetch, draining.clone())).await;
+            let fetched = Box::pin(lease::get_or_acquire_fill_lease(&node, &fetch, draining.clone())).await;
             return match fetched {
-                Ok(fetched) => Ok(response::lease_read_response(fetched, &fetch.wait.versions)),
-                Err(error) => map_wait_error(&error, &node, &head.uri),
+                Ok(fetched) => Ok(response::fill_lease_read_response(fetched, &fetch.wait.versions)),
+                Err(error) => long_poll_error_or_redirect(&error, &node, &head.uri),
             };
         }
         KeyOperation::Put { key, ttl, condition } => {
@@ -108,7 +108,11 @@ async fn run_key_request(
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-pub(super) async fn handle_incr(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_incr(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = incr::IncrParams::parse(&head.uri, &head.headers)?;
@@ -118,7 +122,11 @@ pub(super) async fn handle_incr(app: &HttpApp, _: &HttpConnectionContext, reques
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-pub(super) async fn handle_txn(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_txn(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = txn::TxnParams::parse(&head.uri, &head.headers)?;
@@ -127,13 +135,17 @@ pub(super) async fn handle_txn(app: &HttpApp, _: &HttpConnectionContext, request
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-pub(super) async fn handle_command(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_command(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = command::HttpCommandQueryParams::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
-    let call = command::build_call(&node, words, deadline).await?;
+    let call = command::authorize_and_parse_call(&node, words, deadline).await?;
     let wanted = if call.is_write() { ReadOrWrite::Write } else { ReadOrWrite::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {
@@ -145,13 +157,13 @@ pub(super) async fn handle_command(app: &HttpApp, _: &HttpConnectionContext, req
     if call.is_write() {
         return run(call).await;
     }
-    app.capacity.read_within_budget(deadline, || run(call.clone())).await
+    app.capacity.read_within_response_budget(deadline, || run(call.clone())).await
 }
 
 async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> HttpHandlerResult {
-    let is_single = request.mode == WriteAtomicityMode::Single;
-    let render = if is_single { response::write_response } else { response::render_txn_response };
-    match incr::write_with_reset_ttl(node, request, deadline).await {
+    let is_single = request.mode == SingleTxnOrBatchMode::Single;
+    let render = if is_single { response::render_single_write_response } else { response::render_txn_response };
+    match write_and_get_ttl_if_bound_hit(node, request, deadline).await {
         Ok((written, ends_in_ms)) => {
             let mut response = render(&written, ends_in_ms);
             if let Some(stages) = written.stages {
@@ -163,7 +175,7 @@ async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant
     }
 }
 
-fn map_wait_error(error: &LongPollReadError, node: &Node, uri: &Uri) -> HttpHandlerResult {
+fn long_poll_error_or_redirect(error: &LongPollReadError, node: &Node, uri: &Uri) -> HttpHandlerResult {
     match error {
         LongPollReadError::NoReplica(replica) => {
             Ok(response::redirect_response(replica, ForwardingMode::Redirect, uri))

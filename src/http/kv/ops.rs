@@ -31,7 +31,11 @@ pub(in crate::http) fn parse_op(op: Op, place: &str) -> Result<ParsedOp, Box<Pro
             let put = KeyCommand::Put {
                 key: parse_key(key, key64, place)?,
                 value: parse_value(value, value64, place)?,
-                ttl: ttl.as_deref().map(request::parse_ttl).transpose().map_err(|it| with_position(*it, place))?,
+                ttl: ttl
+                    .as_deref()
+                    .map(request::parse_ttl)
+                    .transpose()
+                    .map_err(|it| prefix_detail_with_json_path(*it, place))?,
             };
             Ok((put, parse_precondition(condition.as_ref(), place)?))
         }
@@ -49,7 +53,8 @@ fn parse_incr_op(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let key = parse_key(key, key64, place)?;
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
-    let increment = incr::build_increment(key, &asked).map_err(|problem| with_position(*problem, place))?;
+    let increment =
+        incr::build_increment(key, &asked).map_err(|problem| prefix_detail_with_json_path(*problem, place))?;
     Ok((KeyCommand::Increment(increment.into()), parse_precondition(condition.as_ref(), place)?))
 }
 
@@ -124,7 +129,7 @@ pub(in crate::http) fn json_encoded_len(value: &[u8]) -> usize {
 }
 
 /// Adds the operation's position to a problem.
-fn with_position(mut problem: Problem, place: &str) -> Box<Problem> {
+fn prefix_detail_with_json_path(mut problem: Problem, place: &str) -> Box<Problem> {
     problem.detail = format!("{place}: {}", problem.detail);
     Box::new(problem)
 }

@@ -17,11 +17,11 @@ use steadfast_cli::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
-use steadfast_raft::service::blocking::CacheFillLeaseDurations;
+use steadfast_raft::service::blocking::FillLeaseAndStaleDurations;
 use steadfast_state::entry::request::Predicate;
 
 use super::condition::{self, ReadPreconditions};
-use super::lease::CacheFillLeaseRead;
+use super::lease::GetOrLeaseParams;
 use super::wait::LongPoll;
 use crate::http::problem::ErrorCode;
 use crate::http::query::{QueryParam, QueryParams, bad_escape_error};
@@ -60,7 +60,7 @@ pub(super) enum KeyOperation {
     /// Read it once it has changed, or is there.
     Wait(LongPoll),
     /// Read it, or get a lease to fetch it.
-    GetOrLease(CacheFillLeaseRead),
+    GetOrLease(GetOrLeaseParams),
     Put {
         key: Key,
         ttl: Option<TtlMs>,
@@ -81,10 +81,10 @@ pub(super) fn parse_get(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
     let wait_max = query.get(QueryParam::Wait).map(|text| parse_wait(text, consistency)).transpose()?;
     let key = key_from_target(uri, key::PATH, &query)?;
     let wait = |wait_max| LongPoll { key: key.clone(), versions: versions.clone(), wait_max, timeout };
-    let operation = match (parse_lease_timing(&query, consistency)?, wait_max) {
+    let operation = match (parse_fill_lease_durations(&query, consistency)?, wait_max) {
         (Some(timing), wait_max) => {
             let wait = wait(wait_max.unwrap_or(LEASE_DEFAULT));
-            KeyOperation::GetOrLease(CacheFillLeaseRead { wait, timing })
+            KeyOperation::GetOrLease(GetOrLeaseParams { wait, timing })
         }
         (None, Some(wait_max)) => KeyOperation::Wait(wait(wait_max)),
         (None, None) => KeyOperation::Get { key, consistency, versions },
@@ -110,10 +110,10 @@ fn bad_wait_error(detail: String) -> Box<Problem> {
 }
 
 /// Parses the `on_miss` parameters. `None`: not requested.
-fn parse_lease_timing(
+fn parse_fill_lease_durations(
     query: &QueryParams<'_>,
     consistency: ReadConsistency,
-) -> Result<Option<CacheFillLeaseDurations>, Box<Problem>> {
+) -> Result<Option<FillLeaseAndStaleDurations>, Box<Problem>> {
     let of = |name: QueryParam| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
         let ms = duration::parse_ms(text).map_err(|error| bad_lease_error(format!("{}: {error}", name.as_str())))?;
@@ -140,7 +140,7 @@ fn parse_lease_timing(
         return Err(bad_lease_error("a lease must be between 1ms and 1h".to_owned()));
     }
     let (stale_while_revalidate, stale_if_error) = (revalidate.unwrap_or_default(), error.unwrap_or_default());
-    Ok(Some(CacheFillLeaseDurations { lease, stale_while_revalidate, stale_if_error }))
+    Ok(Some(FillLeaseAndStaleDurations { lease, stale_while_revalidate, stale_if_error }))
 }
 
 fn bad_lease_error(detail: String) -> Box<Problem> {
@@ -154,10 +154,10 @@ pub(super) fn parse_put(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
     let query = parse_query(uri, key::PATH, &[QueryParam::Timeout, QueryParam::Ttl])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let ttl = query.get(QueryParam::Ttl).map(parse_ttl).transpose()?;
-    let condition = condition::put_condition(headers)?;
+    let condition = condition::parse_put_precondition(headers)?;
     let key = key_from_target(uri, key::PATH, &query)?;
     reject_content_range(headers)?;
-    body::check_length(headers, limits::VALUE_BYTES_MAX)?;
+    body::check_length_and_encoding(headers, limits::VALUE_BYTES_MAX)?;
     Ok(KeyRequestParams { operation: KeyOperation::Put { key, ttl, condition }, timeout, route })
 }
 
@@ -173,7 +173,7 @@ pub(super) fn parse_delete(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestP
     auth::check_origin(headers)?;
     let query = parse_query(uri, key::PATH, &[QueryParam::Timeout])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-    let condition = condition::delete_condition(headers)?;
+    let condition = condition::parse_delete_precondition(headers)?;
     let key = key_from_target(uri, key::PATH, &query)?;
     Ok(KeyRequestParams { operation: KeyOperation::Delete { key, condition }, timeout, route })
 }
@@ -623,7 +623,7 @@ mod tests {
         };
         assert_eq!(fetch.wait.wait_max, Duration::from_secs(3));
         let [lease, stale_while_revalidate, stale_if_error] = [10, 0, 60].map(Duration::from_secs);
-        assert_eq!(fetch.timing, CacheFillLeaseDurations { lease, stale_while_revalidate, stale_if_error });
+        assert_eq!(fetch.timing, FillLeaseAndStaleDurations { lease, stale_while_revalidate, stale_if_error });
         for bad in [
             "lease=1s",
             "stale_if_error=1s",

@@ -25,7 +25,7 @@ use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ResponseHeader, ShardResponse, ValueOrType,
 };
 use steadfast_raft::service::blocking::GetOrLeaseResult;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 
@@ -69,13 +69,13 @@ impl NumericHeaderBuffer {
     }
 }
 
-pub(super) fn read_response(answer: ShardResponse<Option<FoundKey>>, versions: &ReadPreconditions) -> Response {
+pub(super) fn render_get_response(answer: ShardResponse<Option<FoundKey>>, versions: &ReadPreconditions) -> Response {
     let ShardResponse { header: origin, guarantee, body: found, .. } = answer;
     let Some(FoundKey { content, revision, expires_in }) = found else {
         return not_found_response(&origin, guarantee);
     };
     if versions.if_match.as_ref().is_some_and(|wanted| !wanted.matches(revision)) {
-        return precondition_response(&origin, guarantee, Some(revision));
+        return precondition_failed_response(&origin, guarantee, Some(revision));
     }
     let unchanged = versions.if_none_match.as_ref().is_some_and(|known| known.matches(revision));
     let (status, body) = match content {
@@ -103,12 +103,12 @@ pub(super) fn read_response(answer: ShardResponse<Option<FoundKey>>, versions: &
 /// Renders a long-poll response. It must not be cached: a browser would revalidate with its
 /// version, and so wait for the next change.
 pub(super) fn long_poll_response(answer: ShardResponse<Option<FoundKey>>, versions: &ReadPreconditions) -> Response {
-    let mut response = read_response(answer, versions);
+    let mut response = render_get_response(answer, versions);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-pub(super) fn lease_read_response(answer: GetOrLeaseResult, versions: &ReadPreconditions) -> Response {
+pub(super) fn fill_lease_read_response(answer: GetOrLeaseResult, versions: &ReadPreconditions) -> Response {
     let GetOrLeaseResult { read, lease, stale } = answer;
     let mut response = long_poll_response(read, versions);
     let headers = response.headers_mut();
@@ -124,13 +124,13 @@ pub(super) fn lease_read_response(answer: GetOrLeaseResult, versions: &ReadPreco
 }
 
 /// Renders the response to a put, delete or increment. `ends_in_ms` is the TTL of a counter that hit its bound.
-pub(super) fn write_response(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
+pub(super) fn render_single_write_response(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
     let (origin, revision) = (&answer.header, answer.header.applied);
     let respond = |status| build_response(status, Body::empty(), origin, FreshnessGuarantee::Linearizable);
     let result = match &answer.body {
         WriteResult::Executed { results, .. } => &results[0],
         WriteResult::ConditionFailed { current } => {
-            return precondition_response(origin, FreshnessGuarantee::Linearizable, *current);
+            return precondition_failed_response(origin, FreshnessGuarantee::Linearizable, *current);
         }
         WriteResult::Aborted { reason, .. } => {
             return render_shard_problem(&abort_problem(*reason, ends_in_ms), origin);
@@ -175,12 +175,12 @@ pub(super) fn render_txn_response(answer: &ShardResponse<WriteResult>, ends_in_m
             render_shard_problem(&Problem { detail, ..*abort_problem(reason, ends_in_ms) }, origin)
         }
         WriteResult::ConditionFailed { current } => {
-            precondition_response(origin, FreshnessGuarantee::Linearizable, current)
+            precondition_failed_response(origin, FreshnessGuarantee::Linearizable, current)
         }
     }
 }
 
-pub(super) fn command_response(answer: &ShardResponse<Vec<CallReply>>) -> Response {
+pub(super) fn command_response(answer: &ShardResponse<Vec<RedisReply>>) -> Response {
     match command::reply_to_json(answer.body.first().expect("one call has one answer")) {
         Ok(result) => {
             let mut response = json_response(&CommandAnswer { result }, &answer.header);
@@ -269,7 +269,7 @@ pub(super) fn redirect_response(redirect: &Redirect, route: ForwardingMode, aske
 }
 
 /// Renders a failed precondition, with the version to retry with.
-fn precondition_response(
+fn precondition_failed_response(
     origin: &ResponseHeader,
     guarantee: FreshnessGuarantee,
     current: Option<Revision>,
@@ -368,7 +368,7 @@ mod tests {
     }
 
     fn render_write(result: WriteResult) -> Response {
-        write_response(&sample_write(result), None)
+        render_single_write_response(&sample_write(result), None)
     }
 
     fn aborted_increment_result(error: IncrementError) -> WriteResult {
@@ -431,10 +431,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_value_is_returned_verbatim_with_its_version() {
-        let response = read_response(sample_read(sample_value(None)), &ReadPreconditions::default());
+        let response = render_get_response(sample_read(sample_value(None)), &ReadPreconditions::default());
         assert_headers(&response, 200, &VALUE);
         assert_eq!(body_bytes(response).await, "hello");
-        let response = read_response(
+        let response = render_get_response(
             sample_read(sample_value(Some(TtlMs(1_500)))),
             &if_none_match(ReadEtags::OneOf(vec![Revision(6)])),
         );
@@ -444,7 +444,7 @@ mod tests {
     #[tokio::test]
     async fn matching_if_none_match_returns_304() {
         for tags in [ReadEtags::Any, ReadEtags::OneOf(vec![Revision(6), Revision(7)])] {
-            let response = read_response(sample_read(sample_value(None)), &if_none_match(tags));
+            let response = render_get_response(sample_read(sample_value(None)), &if_none_match(tags));
             assert_headers(&response, 304, &VALUE);
             assert_eq!(body_bytes(response).await, "");
         }
@@ -460,7 +460,7 @@ mod tests {
     async fn a_404_carries_the_metadata_headers() {
         let wants = ReadPreconditions { if_match: Some(ReadEtags::Any), if_none_match: None };
         for versions in [ReadPreconditions::default(), if_none_match(ReadEtags::Any), wants] {
-            let response = read_response(sample_read(None), &versions);
+            let response = render_get_response(sample_read(None), &versions);
             let more = ["cache-control: no-store", "content-type: application/problem+json"];
             assert_headers(&response, 404, &more);
             assert_eq!(parse_problem(response).await.code, "key-not-found");
@@ -470,11 +470,12 @@ mod tests {
     #[tokio::test]
     async fn mismatched_if_match_returns_412() {
         let wants = |tags| ReadPreconditions { if_match: Some(tags), if_none_match: None };
-        let response = read_response(sample_read(sample_value(None)), &wants(ReadEtags::OneOf(vec![Revision(6)])));
+        let response =
+            render_get_response(sample_read(sample_value(None)), &wants(ReadEtags::OneOf(vec![Revision(6)])));
         assert_eq!((response.status().as_u16(), &response.headers()[ETAG]), (412, &"\"7\"".parse().expect("a tag")));
         assert_eq!(parse_problem(response).await.code, "precondition-failed");
         for tags in [ReadEtags::Any, ReadEtags::OneOf(vec![Revision(7)])] {
-            assert_headers(&read_response(sample_read(sample_value(None)), &wants(tags)), 200, &VALUE);
+            assert_headers(&render_get_response(sample_read(sample_value(None)), &wants(tags)), 200, &VALUE);
         }
     }
 
@@ -519,12 +520,12 @@ mod tests {
             header: ResponseHeader { leader: None, ..sample_header() },
             ..sample_read(sample_value(None))
         };
-        assert!(!read_response(response, &ReadPreconditions::default()).headers().contains_key(header::LEADER));
+        assert!(!render_get_response(response, &ReadPreconditions::default()).headers().contains_key(header::LEADER));
     }
 
     #[test]
     fn kv_response_header_values_share_one_allocation() {
-        let response = read_response(sample_read(sample_value(Some(TtlMs(1)))), &ReadPreconditions::default());
+        let response = render_get_response(sample_read(sample_value(Some(TtlMs(1)))), &ReadPreconditions::default());
         // The time that it took comes last, once that is known.
         assert!(response.headers().len() < HEADERS_MAX);
     }
@@ -539,7 +540,7 @@ mod tests {
         ] {
             for found in [None, sample_value(None)] {
                 let answer = ShardResponse { guarantee, ..sample_read(found) };
-                let response = read_response(answer, &ReadPreconditions::default());
+                let response = render_get_response(answer, &ReadPreconditions::default());
                 let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
                 assert_eq!(header(header::CONSISTENCY), Some(name));
                 assert_eq!(header(header::STALENESS_MS), age);
@@ -608,7 +609,8 @@ mod tests {
     #[tokio::test]
     async fn counter_at_its_bound_reports_when_it_resets() {
         let answer = sample_write(aborted_increment_result(IncrementError::OutOfBounds { current: 7 }));
-        for response in [write_response(&answer, Some(1_001)), render_txn_response(&answer, Some(1_001))] {
+        for response in [render_single_write_response(&answer, Some(1_001)), render_txn_response(&answer, Some(1_001))]
+        {
             assert_eq!(response.headers().get("retry-after"), Some(&2.into()));
             assert_eq!(parse_problem(response).await.expires_in_ms, Some(1_001));
         }
@@ -618,7 +620,7 @@ mod tests {
     async fn reading_a_collection_as_a_value_names_the_right_command() {
         let content = ValueOrType::Collection(ValueType::SortedSet);
         let found = Some(FoundKey { content, revision: Revision(7), expires_in: None });
-        let response = read_response(sample_read(found), &ReadPreconditions::default());
+        let response = render_get_response(sample_read(found), &ReadPreconditions::default());
         assert_eq!(response.status(), 409);
         assert_eq!(response.headers()[REVISION], "7");
         let body = to_bytes(response.into_body(), 1_000).await.expect("short");

@@ -43,7 +43,7 @@ impl TxnParams {
         let route = request::parse_route_header(headers)?;
         let query = QueryParams::parse(uri, &[QueryParam::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-        body::check_length(headers, BODY_BYTES_MAX)?;
+        body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
         Ok(Self { timeout, route })
     }
 }

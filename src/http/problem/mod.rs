@@ -23,7 +23,7 @@ use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{
     self, BootstrapError, LocalClusterStatus, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause,
 };
-use steadfast_state::entry::namespace::NamespaceLimit;
+use steadfast_state::entry::namespace::QuotaOrValueSizeLimit;
 
 pub(crate) use self::code::ErrorCode;
 
@@ -107,7 +107,7 @@ pub(super) fn request_error_to_problem(
         RequestError::NotApplied(RequestRefusal::Forbidden { why }) => {
             return ErrorCode::Forbidden.with_detail(why);
         }
-        RequestError::NotApplied(refusal) => Problem { retry: Retry::Safe, ..*refusal_template(refusal, detail) },
+        RequestError::NotApplied(refusal) => Problem { retry: Retry::Safe, ..*refusal_to_problem(refusal, detail) },
         RequestError::Unknown(unknown) => {
             let status = match unknown {
                 UnknownOutcomeCause::Deadline { .. }
@@ -146,7 +146,7 @@ pub(super) fn init_error_to_problem(error: &BootstrapError) -> Box<Problem> {
     code.with_detail(error.to_string())
 }
 
-fn refusal_template(refusal: &RequestRefusal, detail: String) -> Box<Problem> {
+fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> {
     let code = match refusal {
         RequestRefusal::NoCluster => ErrorCode::NoCluster,
         RequestRefusal::Bootstrapping { .. } => ErrorCode::Founding,
@@ -159,8 +159,8 @@ fn refusal_template(refusal: &RequestRefusal, detail: String) -> Box<Problem> {
         }
         RequestRefusal::Forbidden { .. } => ErrorCode::Forbidden,
         RequestRefusal::OverLimit(violation) => match violation.limit {
-            NamespaceLimit::Quota => ErrorCode::NamespaceFull,
-            NamespaceLimit::ValueSize => ErrorCode::ValueTooLarge,
+            QuotaOrValueSizeLimit::Quota => ErrorCode::NamespaceFull,
+            QuotaOrValueSizeLimit::ValueSize => ErrorCode::ValueTooLarge,
         },
         RequestRefusal::OldRelease => ErrorCode::OldRelease,
         RequestRefusal::Overloaded { .. } => ErrorCode::Overloaded,
@@ -212,7 +212,7 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::{NodeId, Revision, SlotMapEpoch};
-    use steadfast_raft::node::api::{InflightLimitKind, NodeStatus};
+    use steadfast_raft::node::api::{InflightLimitKind, NodeReachability};
     use steadfast_raft::sys::net::PeerAddress;
     use steadfast_state::entry::namespace::NamespaceViolation;
     use steadfast_state::machine::meta::NodePhase;
@@ -223,7 +223,7 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     fn sample_status() -> LocalClusterStatus {
-        let node = NodeStatus {
+        let node = NodeReachability {
             node: NODE,
             phase: NodePhase::Active,
             peer: PeerAddress("b:7401".to_owned()),
@@ -259,8 +259,8 @@ mod tests {
             (RequestRefusal::DiskFull { node: NODE }, 507, "disk-full"),
             (RequestRefusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
             (RequestRefusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
-            (over_limit_refusal(NamespaceLimit::Quota), 507, "namespace-full"),
-            (over_limit_refusal(NamespaceLimit::ValueSize), 413, "value-too-large"),
+            (over_limit_refusal(QuotaOrValueSizeLimit::Quota), 507, "namespace-full"),
+            (over_limit_refusal(QuotaOrValueSizeLimit::ValueSize), 413, "value-too-large"),
             (RequestRefusal::OldRelease, 503, "old-release"),
             (RequestRefusal::Stopping { node: NODE }, 503, "stopping"),
             (RequestRefusal::Halted { shard: SHARD, node: NODE, why }, 503, "halted"),
@@ -287,7 +287,7 @@ mod tests {
         all
     }
 
-    fn over_limit_refusal(limit: NamespaceLimit) -> RequestRefusal {
+    fn over_limit_refusal(limit: QuotaOrValueSizeLimit) -> RequestRefusal {
         RequestRefusal::OverLimit(NamespaceViolation { limit, bytes_max: 1, namespace: "n".into() }.into())
     }
 

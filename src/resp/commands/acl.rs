@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer, truncate_for_error};
-use steadfast_state::entry::access::{RoleGrant, UserDirectory, UserRecord};
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord};
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;
@@ -16,39 +16,40 @@ use tokio::time::Instant;
 use crate::access::audit::DenialRecord;
 use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
 use crate::access::{DEFAULT_USER, secret};
-use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{
-    CommandInvocation, ConnectionCommandTable, RespHandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword,
+    ConnectionCommandContext, ConnectionCommandTable, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS,
+    is_keyword,
 };
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
 #[rustfmt::skip]
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("CAT", 0..=1, &[], Immediate(acl_cat)),
-    Subcommand("DELUSER", 1..=UNLIMITED_ARGS, &[Admin, Audit("ACL DELUSER")], Async(|it| Box::pin(delete_users(it)))),
-    Subcommand("DRYRUN", 2..=UNLIMITED_ARGS, &[Admin], Immediate(acl_dryrun)),
-    Subcommand("GENPASS", 0..=1, &[], Immediate(generate_password)),
-    Subcommand("GETUSER", 1..=1, &[Admin], Immediate(get_user)),
-    Subcommand("LIST", 0..=0, &[Admin], Immediate(list_users)),
-    Subcommand("LOG", 0..=1, &[Admin, Audit("ACL LOG RESET")], Immediate(acl_log)),
+pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
+    RedisSubcommandSpec("CAT", 0..=1, &[], Immediate(acl_cat)),
+    RedisSubcommandSpec("DELUSER", 1..=UNLIMITED_ARGS, &[Admin, Audit("ACL DELUSER")], Async(|it| Box::pin(delete_users(it)))),
+    RedisSubcommandSpec("DRYRUN", 2..=UNLIMITED_ARGS, &[Admin], Immediate(acl_dryrun)),
+    RedisSubcommandSpec("GENPASS", 0..=1, &[], Immediate(generate_password)),
+    RedisSubcommandSpec("GETUSER", 1..=1, &[Admin], Immediate(get_user)),
+    RedisSubcommandSpec("LIST", 0..=0, &[Admin], Immediate(list_users)),
+    RedisSubcommandSpec("LOG", 0..=1, &[Admin, Audit("ACL LOG RESET")], Immediate(acl_log)),
     // Each change is on disk before it is answered.
-    Subcommand("SAVE", 0..=0, &[Admin], Immediate(|_| Ok(CallReply::Done))),
-    Subcommand("SETUSER", 1..=UNLIMITED_ARGS, &[Admin, Audit("ACL SETUSER")], Async(|it| Box::pin(set_user(it)))),
-    Subcommand("USERS", 0..=0, &[Admin], Immediate(|it| Ok(text_list_reply(known_users(&it.session.port)?.users.keys())))),
-    Subcommand("WHOAMI", 0..=0, &[], Immediate(acl_whoami)),
+    RedisSubcommandSpec("SAVE", 0..=0, &[Admin], Immediate(|_| Ok(RedisReply::Done))),
+    RedisSubcommandSpec("SETUSER", 1..=UNLIMITED_ARGS, &[Admin, Audit("ACL SETUSER")], Async(|it| Box::pin(set_user(it)))),
+    RedisSubcommandSpec("USERS", 0..=0, &[Admin], Immediate(|it| Ok(text_list_reply(users_including_default(&it.session.port)?.users.keys())))),
+    RedisSubcommandSpec("WHOAMI", 0..=0, &[], Immediate(acl_whoami)),
 ];
 
-fn text_list_reply(texts: impl IntoIterator<Item: AsRef<str>>) -> CallReply {
-    CallReply::List(texts.into_iter().map(|it| text_reply(it.as_ref())).collect())
+fn text_list_reply(texts: impl IntoIterator<Item: AsRef<str>>) -> RedisReply {
+    RedisReply::List(texts.into_iter().map(|it| text_reply(it.as_ref())).collect())
 }
 
-fn acl_whoami(it: CommandInvocation<'_>) -> RespHandlerResult {
-    Ok(it.session.login.actor.user.as_deref().map_or(CallReply::Nil, text_reply))
+fn acl_whoami(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    Ok(it.session.login.actor.user.as_deref().map_or(RedisReply::Nil, text_reply))
 }
 
-fn acl_cat(CommandInvocation { table, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
+fn acl_cat(ConnectionCommandContext { table, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let [asked] = args else { return Ok(text_list_reply(acl_category_names(table))) };
     let group = format!("@{}", asked.to_ascii_lowercase().escape_ascii());
     let named = table.permissions().filter(|it| it.matches_rule(&group));
@@ -59,7 +60,7 @@ fn acl_cat(CommandInvocation { table, args, .. }: CommandInvocation<'_>) -> Resp
     Ok(text_list_reply(names))
 }
 
-fn generate_password(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn generate_password(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let bits = Some(parse_optional_count(it.args, 256)?).filter(|bits| (1..=4_096).contains(bits));
     let bits = bits.ok_or(
         "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
@@ -68,32 +69,34 @@ fn generate_password(it: CommandInvocation<'_>) -> RespHandlerResult {
     Ok(text_reply(&digits[..bits.div_ceil(4)]))
 }
 
-fn list_users(it: CommandInvocation<'_>) -> RespHandlerResult {
-    let users = known_users(&it.session.port)?;
+fn list_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let users = users_including_default(&it.session.port)?;
     Ok(text_list_reply(users.users.keys().map(|name| format_acl_list_line(&users, name))))
 }
 
-fn get_user(it: CommandInvocation<'_>) -> RespHandlerResult {
-    let users = known_users(&it.session.port)?;
+fn get_user(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let users = users_including_default(&it.session.port)?;
     let user = users.users.get(&*String::from_utf8_lossy(&it.args[0]));
-    Ok(user.map_or(CallReply::Nil, |user| getuser_reply(&users, user)))
+    Ok(user.map_or(RedisReply::Nil, |user| getuser_reply(&users, user)))
 }
 
-fn acl_log(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn acl_log(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (audit, now_ms) = (&it.session.port.authenticator.audit, it.session.port.node.wall_ms());
     if it.args.first().is_some_and(|arg| is_keyword(arg, "RESET")) {
-        audit.clear_recent();
-        return Ok(CallReply::Done);
+        audit.clear_recent_denials();
+        return Ok(RedisReply::Done);
     }
     let recent = audit.recent_denials();
-    Ok(CallReply::List(
+    Ok(RedisReply::List(
         recent.iter().take(parse_optional_count(it.args, 10)?).map(|it| acl_log_entry(it, now_ms)).collect(),
     ))
 }
 
 /// Says whether a user may run a command.
-fn acl_dryrun(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
-    let (users, name, command) = (known_users(&session.port)?, &args[0], &args[1..]);
+fn acl_dryrun(
+    ConnectionCommandContext { session, table, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (users, name, command) = (users_including_default(&session.port)?, &args[0], &args[1..]);
     let not_found = |what, arg: &[u8]| Failure::from(format!("{what} '{}' not found", truncate_for_error(arg)));
     let user = users.users.get(&*String::from_utf8_lossy(name));
     let user = user.ok_or_else(|| not_found("User", name))?;
@@ -104,7 +107,7 @@ fn acl_dryrun(CommandInvocation { session, table, args, .. }: CommandInvocation<
     let rights = users.rights_of(user);
     Ok(match table.check_rights(&rights, command) {
         Err(denied) if !rights.is_admin() => text_reply(&denied.to_string()),
-        Ok(()) | Err(_) => CallReply::Done,
+        Ok(()) | Err(_) => RedisReply::Done,
     })
 }
 
@@ -119,29 +122,30 @@ fn acl_category_names(table: ConnectionCommandTable) -> BTreeSet<&'static str> {
 }
 
 /// Returns the users that this node knows, `default` among them.
-fn known_users(port: &RedisPortState) -> Result<UserDirectory, Failure> {
+fn users_including_default(port: &RedisPortState) -> Result<UserDirectory, Failure> {
     let users = port.node.users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
     let mut users = UserDirectory::clone(&users);
-    let direct_grant = RoleGrant { is_admin: true, ..RoleGrant::default() }.into();
+    let direct_grant = RolePermissions { is_admin: true, ..RolePermissions::default() }.into();
     users.users.insert(DEFAULT_USER.to_owned(), UserRecord { is_enabled: true, direct_grant, ..UserRecord::default() });
     Ok(users)
 }
 
-async fn set_user(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
+async fn set_user(
+    ConnectionCommandContext { session, table, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
     let (port, name, rules) = (&session.port, &args[0], &args[1..]);
     // Report the rule's position, not its text: it may be a password missing its `>`.
-    let parsed = rules
-        .iter()
-        .zip(1..)
-        .map(|(rule, place)| parse(table, rule).map_err(|why| format!("Error in ACL SETUSER modifier {place}: {why}")));
+    let parsed = rules.iter().zip(1..).map(|(rule, place)| {
+        parse_setuser_modifier(table, rule).map_err(|why| format!("Error in ACL SETUSER modifier {place}: {why}"))
+    });
     let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
     let edit = AclChange::SetUser { name, starts_enabled: false, edits };
     let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
     let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
-    edited.map(|_| CallReply::Done).map_err(|error| edit_error_to_failure(port, &error))
+    edited.map(|_| RedisReply::Done).map_err(|error| edit_error_to_failure(port, &error))
 }
 
-async fn delete_users(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (port, login) = (&it.session.port, &it.session.login);
     let mut deleted = 0;
     for name in it.args {
@@ -156,19 +160,19 @@ async fn delete_users(it: CommandInvocation<'_>) -> RespHandlerResult {
             }
         }
     }
-    Ok(CallReply::Integer(deleted))
+    Ok(RedisReply::Integer(deleted))
 }
 
 fn edit_error_to_failure(port: &RedisPortState, error: &AclChangeError) -> Failure {
     match error {
-        AclChangeError::Request(error) => port.error_reply(error, None, true),
+        AclChangeError::Request(error) => port.request_error_to_redis_error(error, None, true),
         AclChangeError::Invalid(_) | AclChangeError::NotFound(..) | AclChangeError::InUse(_) => {
             error.to_string().into()
         }
     }
 }
 
-fn parse(table: ConnectionCommandTable, rule: &Bytes) -> Result<AclUserEdit, AclChangeError> {
+fn parse_setuser_modifier(table: ConnectionCommandTable, rule: &Bytes) -> Result<AclUserEdit, AclChangeError> {
     let invalid = |why: &str| Err(AclChangeError::Invalid(why.to_owned()));
     let rule = match (rule.first(), str::from_utf8(rule)) {
         (Some(b'>'), _) => return Ok(AclUserEdit::AddPassword(rule.slice(1..))),
@@ -211,12 +215,12 @@ fn parse(table: ConnectionCommandTable, rule: &Bytes) -> Result<AclUserEdit, Acl
     }
 }
 
-fn grant_change(change: impl Fn(&mut RoleGrant) + Send + Sync + 'static) -> AclUserEdit {
+fn grant_change(change: impl Fn(&mut RolePermissions) + Send + Sync + 'static) -> AclUserEdit {
     AclUserEdit::EditGrant(Box::new(change))
 }
 
 /// Puts an item last in a list, once.
-fn push_unique(list: &mut Vec<String>, item: &str) {
+fn move_or_push_to_end(list: &mut Vec<String>, item: &str) {
     list.retain(|other| other != item);
     list.push(item.to_owned());
 }
@@ -224,14 +228,14 @@ fn push_unique(list: &mut Vec<String>, item: &str) {
 fn parse_key_rule(pattern: &str, writes: bool) -> Result<AclUserEdit, AclChangeError> {
     let prefix = pattern_to_prefix(pattern)?;
     Ok(grant_change(move |grant| {
-        push_unique(if writes { &mut grant.write } else { &mut grant.read }, &prefix);
-        push_unique(&mut grant.watch, &prefix);
+        move_or_push_to_end(if writes { &mut grant.write } else { &mut grant.read }, &prefix);
+        move_or_push_to_end(&mut grant.watch, &prefix);
     }))
 }
 
 fn parse_channel_rule(pattern: &str) -> Result<AclUserEdit, AclChangeError> {
     let prefix = pattern_to_prefix(pattern)?;
-    Ok(grant_change(move |grant| push_unique(&mut grant.channels, &prefix)))
+    Ok(grant_change(move |grant| move_or_push_to_end(&mut grant.channels, &prefix)))
 }
 
 fn parse_command_rule_edit(table: ConnectionCommandTable, rule: &str) -> Result<AclUserEdit, AclChangeError> {
@@ -245,7 +249,7 @@ fn parse_command_rule_edit(table: ConnectionCommandTable, rule: &str) -> Result<
         if rule.ends_with("@all") {
             grant.commands.clear();
         }
-        push_unique(&mut grant.commands, &rule);
+        move_or_push_to_end(&mut grant.commands, &rule);
     }))
 }
 
@@ -255,7 +259,7 @@ fn pattern_to_prefix(pattern: &str) -> Result<String, AclChangeError> {
             "rights go by prefixes: a pattern is a text and one star, as in app:*".to_owned(),
         ));
     }
-    edit::parse_prefix(pattern)
+    edit::parse_acl_prefix_pattern(pattern)
 }
 
 /// Returns the stored form of a command rule, if it is valid. No sign means allow.
@@ -263,7 +267,7 @@ pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) 
     let sign = if rule.starts_with('-') { '-' } else { '+' };
     let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();
     let needs: BTreeSet<RequiredAccess> = match name.split_once('|') {
-        Some((command, subcommand)) => fixed_required_access(table, command, subcommand).into_iter().collect(),
+        Some((command, subcommand)) => access_if_login_or_admin_only(table, command, subcommand).into_iter().collect(),
         None => table.permissions().filter(|it| it.matches_rule(&name)).map(|it| it.access).collect(),
     };
     let why = match (sign, needs.first(), needs.last()) {
@@ -284,7 +288,11 @@ pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) 
 }
 
 /// Returns what a subcommand needs, if it is one that no rule can change.
-fn fixed_required_access(table: ConnectionCommandTable, command: &str, subcommand: &str) -> Option<RequiredAccess> {
+fn access_if_login_or_admin_only(
+    table: ConnectionCommandTable,
+    command: &str,
+    subcommand: &str,
+) -> Option<RequiredAccess> {
     let command = table.find_by_name(command.as_bytes())?;
     command.subcommand_names().find(|it| it.eq_ignore_ascii_case(subcommand))?;
     let need = command.permission(subcommand.as_bytes()).access;
@@ -292,7 +300,7 @@ fn fixed_required_access(table: ConnectionCommandTable, command: &str, subcomman
 }
 
 /// Returns the keys, channels and commands of a grant, as rules.
-fn format_rules(grant: &RoleGrant) -> [String; 3] {
+fn format_rules(grant: &RolePermissions) -> [String; 3] {
     if grant.is_admin {
         return ["~*", "&*", "+@all +@admin"].map(str::to_owned);
     }
@@ -308,8 +316,9 @@ fn format_rules(grant: &RoleGrant) -> [String; 3] {
 /// Describes a user as `ACL LIST` does, without secrets. Its roles show as selectors.
 fn format_acl_list_line(users: &UserDirectory, name: &str) -> String {
     let user = &users.users[name];
-    let joined =
-        |grant: &RoleGrant| format_rules(grant).into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ");
+    let joined = |grant: &RolePermissions| {
+        format_rules(grant).into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ")
+    };
     let roles: String = user.roles.iter().map(|role| format!(" ({})", joined(&users.roles[role]))).collect();
     format!("user {name} {} {}{roles}", on_or_off(user), joined(&user.direct_grant))
 }
@@ -318,23 +327,23 @@ fn on_or_off(user: &UserRecord) -> &'static str {
     if user.is_enabled { "on" } else { "off" }
 }
 
-fn getuser_reply(users: &UserDirectory, user: &UserRecord) -> CallReply {
+fn getuser_reply(users: &UserDirectory, user: &UserRecord) -> RedisReply {
     let selectors = user.roles.iter().map(|role| {
         let [keys, channels, commands] = format_rules(&users.roles[role]).map(|it| text_reply(&it));
         map_reply([("commands", commands), ("keys", keys), ("channels", channels)])
     });
     let [keys, channels, commands] = format_rules(&user.direct_grant).map(|it| text_reply(&it));
     map_reply([
-        ("flags", CallReply::List(vec![text_reply(on_or_off(user))])),
-        ("passwords", CallReply::List(vec![text_reply("argon2id"); user.passwords.len()])),
+        ("flags", RedisReply::List(vec![text_reply(on_or_off(user))])),
+        ("passwords", RedisReply::List(vec![text_reply("argon2id"); user.passwords.len()])),
         ("commands", commands),
         ("keys", keys),
         ("channels", channels),
-        ("selectors", CallReply::List(selectors.collect())),
+        ("selectors", RedisReply::List(selectors.collect())),
     ])
 }
 
-fn acl_log_entry(refused: &DenialRecord, now_ms: u64) -> CallReply {
+fn acl_log_entry(refused: &DenialRecord, now_ms: u64) -> RedisReply {
     let age_ms = now_ms.saturating_sub(refused.time_ms);
     map_reply([
         ("count", count_reply(1)),
@@ -342,7 +351,7 @@ fn acl_log_entry(refused: &DenialRecord, now_ms: u64) -> CallReply {
         ("context", text_reply("toplevel")),
         ("object", text_reply(refused.action)),
         ("username", text_reply(refused.actor.user.as_deref().unwrap_or_default())),
-        ("age-seconds", CallReply::Number(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
+        ("age-seconds", RedisReply::Number(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
         ("client-info", text_reply(&format!("addr={}", refused.actor.source))),
     ])
 }
@@ -355,10 +364,11 @@ mod tests {
     use super::*;
     use crate::resp::commands::COMMANDS;
 
-    fn grant_from_rules<'a>(rules: impl Iterator<Item = &'a str>) -> RoleGrant {
-        let mut grant = RoleGrant::default();
+    fn grant_from_rules<'a>(rules: impl Iterator<Item = &'a str>) -> RolePermissions {
+        let mut grant = RolePermissions::default();
         for rule in rules {
-            if let Ok(AclUserEdit::EditGrant(change)) = parse(COMMANDS, &Bytes::from(rule.to_owned())) {
+            if let Ok(AclUserEdit::EditGrant(change)) = parse_setuser_modifier(COMMANDS, &Bytes::from(rule.to_owned()))
+            {
                 change(&mut grant);
             }
         }
@@ -370,7 +380,7 @@ mod tests {
         for rule in
             ["~app", "~a*b*", "~a?*", "%W~a*", "&news", "nopass", "-info", "-@slow", "-config|get", "(~a*)", "~", ""]
         {
-            assert!(parse(COMMANDS, &Bytes::from(rule)).is_err(), "{rule}");
+            assert!(parse_setuser_modifier(COMMANDS, &Bytes::from(rule)).is_err(), "{rule}");
         }
         for less in ["-flushall", "resetkeys", "resetchannels"] {
             assert!(!grant_from_rules(["+@admin", less].into_iter()).is_admin, "{less}");

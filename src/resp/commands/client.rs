@@ -5,75 +5,79 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, subcommand_arity_error};
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::info::REDIS_VERSION;
 use crate::access::{self, LoginError};
-use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
-use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
+use crate::resp::command::{
+    ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
+};
 use crate::resp::reply::{RespVersion, count_reply, map_reply, text_reply, unknown_or_wrong_arity};
 use crate::resp::session::RedisSession;
 
 const NAME_BYTES_MAX: usize = 1 << 10;
 
 #[rustfmt::skip]
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("GETNAME", 0..=0, &[], Immediate(client_getname)),
+pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
+    RedisSubcommandSpec("GETNAME", 0..=0, &[], Immediate(client_getname)),
     // Nothing is tracked.
-    Subcommand("GETREDIR", 0..=0, &[], Immediate(|_| Ok(CallReply::Integer(-1)))),
-    Subcommand("ID", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.client.id)))),
-    Subcommand("INFO", 0..=0, &[], Immediate(client_info)),
-    Subcommand("KILL", 0..=UNLIMITED_ARGS, &[Admin, Audit("CLIENT KILL")], Immediate(client_kill)),
-    Subcommand("LIST", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_list(it.args))),
-    Subcommand("NO-EVICT", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR))),
-    Subcommand("NO-TOUCH", 0..=UNLIMITED_ARGS, &[], Immediate(client_no_touch)),
-    Subcommand("REPLY", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
-    Subcommand("SETINFO", 2..=2, &[], Immediate(client_setinfo)),
-    Subcommand("SETNAME", 1..=1, &[], Immediate(client_setname)),
-    Subcommand("TRACKING", 0..=UNLIMITED_ARGS, &[], Immediate(client_tracking)),
-    Subcommand("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_unblock(it.args))),
+    RedisSubcommandSpec("GETREDIR", 0..=0, &[], Immediate(|_| Ok(RedisReply::Integer(-1)))),
+    RedisSubcommandSpec("ID", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.client.id)))),
+    RedisSubcommandSpec("INFO", 0..=0, &[], Immediate(client_info)),
+    RedisSubcommandSpec("KILL", 0..=UNLIMITED_ARGS, &[Admin, Audit("CLIENT KILL")], Immediate(client_kill)),
+    RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_list(it.args))),
+    RedisSubcommandSpec("NO-EVICT", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR))),
+    RedisSubcommandSpec("NO-TOUCH", 0..=UNLIMITED_ARGS, &[], Immediate(client_no_touch)),
+    RedisSubcommandSpec("REPLY", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
+    RedisSubcommandSpec("SETINFO", 2..=2, &[], Immediate(client_setinfo)),
+    RedisSubcommandSpec("SETNAME", 1..=1, &[], Immediate(client_setname)),
+    RedisSubcommandSpec("TRACKING", 0..=UNLIMITED_ARGS, &[], Immediate(client_tracking)),
+    RedisSubcommandSpec("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_unblock(it.args))),
 ];
 
-pub(super) fn ping(it: CommandInvocation<'_>) -> RespHandlerResult {
-    Ok(it.args.first().cloned().map_or(CallReply::Status("PONG".into()), CallReply::Bytes))
+pub(super) fn ping(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    Ok(it.args.first().cloned().map_or(RedisReply::Status("PONG".into()), RedisReply::Bytes))
 }
 
-pub(super) fn subscriber_ping_reply(args: &[Bytes]) -> CallReply {
-    CallReply::List(vec![text_reply("pong"), CallReply::Bytes(args.first().cloned().unwrap_or_default())])
+pub(super) fn subscriber_ping_reply(args: &[Bytes]) -> RedisReply {
+    RedisReply::List(vec![text_reply("pong"), RedisReply::Bytes(args.first().cloned().unwrap_or_default())])
 }
 
-pub(super) fn quit(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) fn quit(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.has_quit = true;
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
-pub(super) fn reset_connection(CommandInvocation { session, .. }: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) fn reset_connection(
+    ConnectionCommandContext { session, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
     let new = RedisSession::new(Arc::clone(&session.port), Arc::clone(&session.client));
     let login_deadline = new.login_deadline.map(|it| session.login_deadline.unwrap_or(it));
     *session = RedisSession { login_deadline, ..new };
-    Ok(CallReply::Status("RESET".into()))
+    Ok(RedisReply::Status("RESET".into()))
 }
 
-pub(super) fn read_only(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) fn handle_readonly_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.consistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
-pub(super) fn read_write(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) fn handle_readwrite_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.consistency = ReadConsistency::default();
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
-pub(super) async fn auth(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn auth(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (secret, user) = it.args.split_last().expect("its arity requires one");
     authenticate(it.session, user.first().map(|user| &user[..]), secret).await
 }
 
 async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &[u8]) -> RespHandlerResult {
     let (port, source) = (&session.port, session.client.address().ip());
-    if access::has_no_secrets(&port.node) {
+    if access::has_no_token_or_users(&port.node) {
         return Err("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
     }
     let login = port.authenticator.log_in(&port.node, source, user, secret).await;
@@ -87,10 +91,12 @@ async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &
     session.login_deadline = None;
     session.subscriptions.node = session.login.node.clone();
     session.client.lock_details().user.clone_from(&session.login.actor.user);
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
-pub(super) async fn hello(CommandInvocation { session, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn hello(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
     let (protocol, mut rest) = match args {
         [] => (session.protocol, args),
         [version, rest @ ..] => match &version[..] {
@@ -136,47 +142,47 @@ pub(super) async fn hello(CommandInvocation { session, args, .. }: CommandInvoca
     Ok(map_reply([
         ("server", text_reply("redis")),
         ("version", text_reply(REDIS_VERSION)),
-        ("proto", CallReply::Integer(number.into())),
+        ("proto", RedisReply::Integer(number.into())),
         ("id", count_reply(session.client.id)),
         ("mode", text_reply(if session.port.cluster.is_some() { "cluster" } else { "standalone" })),
         ("role", text_reply("master")),
-        ("modules", CallReply::List(Vec::new())),
+        ("modules", RedisReply::List(Vec::new())),
     ]))
 }
 
-fn client_getname(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_getname(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let name = it.session.client.lock_details().name.clone();
-    Ok(if name.is_empty() { CallReply::Nil } else { CallReply::Bytes(name) })
+    Ok(if name.is_empty() { RedisReply::Nil } else { RedisReply::Bytes(name) })
 }
 
-fn client_setname(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_setname(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.client.lock_details().name = validate_client_name(&it.args[0])?;
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
-fn client_setinfo(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_setinfo(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (mut named, value) = (it.session.client.lock_details(), validate_client_name(&it.args[1])?);
     match it.args[0].to_ascii_uppercase().as_slice() {
         b"LIB-NAME" => named.library = value,
         b"LIB-VER" => named.library_version = value,
         other => return Err(format!("Unrecognized option '{}'", other.escape_ascii()).into()),
     }
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
-fn client_info(CommandInvocation { session, .. }: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_info(ConnectionCommandContext { session, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(session.port.clients.client_info(&session.client))
 }
 
-fn client_kill(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_kill(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.clients.client_kill(it.args, &it.session.client)
 }
 
-fn client_no_touch(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     accept_noop_setting(it.args, &["ON", "OFF"]).ok_or_else(|| unknown_or_wrong_arity(&it.argv[1]))
 }
 
-fn client_tracking(it: CommandInvocation<'_>) -> RespHandlerResult {
+fn client_tracking(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     accept_noop_setting(it.args, &["OFF"]).ok_or_else(|| match it.args {
         [] => subcommand_arity_error("CLIENT", &it.argv[1]),
         [_] => unknown_or_wrong_arity(&it.argv[1]),
@@ -185,8 +191,8 @@ fn client_tracking(it: CommandInvocation<'_>) -> RespHandlerResult {
 }
 
 /// Accepts a setting that changes nothing here, if its only argument is one of `values`.
-fn accept_noop_setting(args: &[Bytes], values: &[&str]) -> Option<CallReply> {
-    matches!(args, [arg] if values.iter().any(|it| is_keyword(arg, it))).then_some(CallReply::Done)
+fn accept_noop_setting(args: &[Bytes], values: &[&str]) -> Option<RedisReply> {
+    matches!(args, [arg] if values.iter().any(|it| is_keyword(arg, it))).then_some(RedisReply::Done)
 }
 
 /// Validates a client or library name, which must be printable.

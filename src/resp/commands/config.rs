@@ -5,30 +5,30 @@ use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, truncate_for_error};
 use steadfast_state::commands::glob::glob_matches;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
-use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
-use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS};
+use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::text_reply;
 
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("GET", 1..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(config_get(&it.session.port, it.args)))),
-    Subcommand("RESETSTAT", 0..=0, &[Admin], Immediate(reset_stats)),
-    Subcommand("SET", 2..=UNLIMITED_ARGS, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(config_set(it)))),
+pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
+    RedisSubcommandSpec("GET", 1..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(config_get(&it.session.port, it.args)))),
+    RedisSubcommandSpec("RESETSTAT", 0..=0, &[Admin], Immediate(reset_stats)),
+    RedisSubcommandSpec("SET", 2..=UNLIMITED_ARGS, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(config_set(it)))),
 ];
 
-fn reset_stats(it: CommandInvocation<'_>) -> RespHandlerResult {
-    it.session.port.stats().reset();
-    Ok(CallReply::Done)
+fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    it.session.port.stats().reset_command_counters();
+    Ok(RedisReply::Done)
 }
 
 /// Changes all of these settings, or none.
-async fn config_set(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let (pairs, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };
     let (mut policy, mut notify, mut own) = (None, None, Vec::new());
@@ -51,7 +51,7 @@ async fn config_set(it: CommandInvocation<'_>) -> RespHandlerResult {
     if let Some(policy) = policy {
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         if let Err(error) = port.node.set_eviction_policy(policy, deadline).await {
-            return Err(port.error_reply(&error, None, true));
+            return Err(port.request_error_to_redis_error(&error, None, true));
         }
     }
     if let Some(flags) = notify {
@@ -61,7 +61,7 @@ async fn config_set(it: CommandInvocation<'_>) -> RespHandlerResult {
     for (name, value) in own {
         stats.settings_mut().set(name, value).expect("it has just fitted");
     }
-    Ok(CallReply::Done)
+    Ok(RedisReply::Done)
 }
 
 fn config_set_error(name: &[u8], why: &str) -> Failure {
@@ -74,7 +74,7 @@ fn unsettable_config_error(port: &RedisPortState, name: &Bytes, value: &[u8]) ->
     let least = match name.to_ascii_lowercase().as_slice() {
         b"slowlog-log-slower-than" => -1,
         b"slowlog-max-len" | b"latency-monitor-threshold" => 0,
-        _ if config_get(port, std::slice::from_ref(name)) != CallReply::Map(Vec::new()) => {
+        _ if config_get(port, std::slice::from_ref(name)) != RedisReply::Map(Vec::new()) => {
             return config_set_error(name, "can't set immutable config");
         }
         _ => {
@@ -92,7 +92,7 @@ fn unsettable_config_error(port: &RedisPortState, name: &Bytes, value: &[u8]) ->
 }
 
 /// Returns the settings that clients rely on.
-fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> CallReply {
+fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> RedisReply {
     let set = *port.stats().settings_mut();
     let settings = [
         ("appendfsync", "always".to_owned()),
@@ -116,5 +116,5 @@ fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> CallReply {
         patterns.iter().any(matches)
     };
     let found = settings.into_iter().filter(|(name, _)| asked(name));
-    CallReply::Map(found.map(|(name, value)| (text_reply(name), text_reply(&value))).collect())
+    RedisReply::Map(found.map(|(name, value)| (text_reply(name), text_reply(&value))).collect())
 }

@@ -4,44 +4,46 @@ use steadfast_codec::limits;
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::script::NOT_BUSY;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::library::{FunctionLibraries, LibraryFunction};
 use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use super::introspection::help_or_unknown_subcommand;
-use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
-use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
+use crate::resp::command::{
+    ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
+};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
 #[rustfmt::skip]
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("DELETE", 1..=1, &[Admin, Audit("FUNCTION DELETE")], Async(|it| Box::pin(function_delete(it)))),
-    Subcommand("FLUSH", 0..=1, &[Admin, Audit("FUNCTION FLUSH")], Async(|it| Box::pin(function_flush(it)))),
-    Subcommand("KILL", 0..=0, &[Admin], Immediate(|_| Err(NOT_BUSY))),
-    Subcommand("LIST", 0..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(function_list(it)))),
-    Subcommand("LOAD", 1..=UNLIMITED_ARGS, &[Admin, Audit("FUNCTION LOAD")], Async(|it| Box::pin(function_load(it)))),
-    Subcommand("STATS", 0..=0, &[], Async(|it| Box::pin(function_stats(it)))),
+pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
+    RedisSubcommandSpec("DELETE", 1..=1, &[Admin, Audit("FUNCTION DELETE")], Async(|it| Box::pin(function_delete(it)))),
+    RedisSubcommandSpec("FLUSH", 0..=1, &[Admin, Audit("FUNCTION FLUSH")], Async(|it| Box::pin(function_flush(it)))),
+    RedisSubcommandSpec("KILL", 0..=0, &[Admin], Immediate(|_| Err(NOT_BUSY))),
+    RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(function_list(it)))),
+    RedisSubcommandSpec("LOAD", 1..=UNLIMITED_ARGS, &[Admin, Audit("FUNCTION LOAD")], Async(|it| Box::pin(function_load(it)))),
+    RedisSubcommandSpec("STATS", 0..=0, &[], Async(|it| Box::pin(function_stats(it)))),
 ];
 
-pub(super) fn function_fallback(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) fn handle_other_function_subcmd(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if is_keyword(&it.args[0], "DUMP") || is_keyword(&it.args[0], "RESTORE") {
         return Err("libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into());
     }
     help_or_unknown_subcommand(it)
 }
 
-async fn function_delete(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn function_delete(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let name = String::from_utf8_lossy(&it.args[0]);
-    edit_libraries(&it.session.port, CallReply::Done, |all| {
+    edit_libraries(&it.session.port, RedisReply::Done, |all| {
         all.by_name.remove(&*name).map(drop).ok_or_else(|| "Library not found".into())
     })
     .await
 }
 
-async fn function_flush(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn function_flush(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if !it.args.iter().all(|arg| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC")) {
         return Err("FUNCTION FLUSH only supports SYNC|ASYNC option".into());
     }
@@ -49,18 +51,18 @@ async fn function_flush(it: CommandInvocation<'_>) -> RespHandlerResult {
         all.by_name.clear();
         Ok(())
     };
-    edit_libraries(&it.session.port, CallReply::Done, clear).await
+    edit_libraries(&it.session.port, RedisReply::Done, clear).await
 }
 
-async fn function_stats(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn function_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
     let all = &it.session.port.node.libraries().by_name;
     let functions: usize = all.values().map(|library| library.functions.len()).sum();
     let lua = map_reply([("libraries_count", count_reply(all.len())), ("functions_count", count_reply(functions))]);
-    Ok(map_reply([("running_script", CallReply::Nil), ("engines", map_reply([("LUA", lua)]))]))
+    Ok(map_reply([("running_script", RedisReply::Nil), ("engines", map_reply([("LUA", lua)]))]))
 }
 
-async fn function_load(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn function_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (code, options) = it.args.split_last().expect("its arity requires one");
     if let Some(other) = options.iter().find(|option| !is_keyword(option, "REPLACE")) {
         return Err(format!("Unknown option given: {}", truncate_for_error(other)).into());
@@ -82,16 +84,16 @@ async fn function_load(it: CommandInvocation<'_>) -> RespHandlerResult {
 
 async fn edit_libraries(
     port: &RedisPortState,
-    reply: CallReply,
+    reply: RedisReply,
     edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure>,
-) -> Result<CallReply, Failure> {
+) -> Result<RedisReply, Failure> {
     match port.node.edit_libraries(edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await {
         Ok(edited) => edited.map(|()| reply),
-        Err(error) => Err(port.error_reply(&error, None, true)),
+        Err(error) => Err(port.request_error_to_redis_error(&error, None, true)),
     }
 }
 
-async fn function_list(it: CommandInvocation<'_>) -> RespHandlerResult {
+async fn function_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
     let all = it.session.port.node.libraries();
     let (mut options, mut pattern, mut with_code) = (it.args.iter(), &b"*"[..], false);
@@ -105,16 +107,16 @@ async fn function_list(it: CommandInvocation<'_>) -> RespHandlerResult {
     let function = |it: &LibraryFunction| {
         map_reply([
             ("name", text_reply(&it.name)),
-            ("description", if it.description.is_empty() { CallReply::Nil } else { text_reply(&it.description) }),
-            ("flags", CallReply::Set(it.flags.iter().map(|flag| text_reply(flag)).collect())),
+            ("description", if it.description.is_empty() { RedisReply::Nil } else { text_reply(&it.description) }),
+            ("flags", RedisReply::Set(it.flags.iter().map(|flag| text_reply(flag)).collect())),
         ])
     };
     let named = all.by_name.iter().filter(|(name, _)| glob_matches(pattern, name.as_bytes()));
     let libraries = named.map(|(name, library)| {
-        let functions = CallReply::List(library.functions.iter().map(function).collect());
+        let functions = RedisReply::List(library.functions.iter().map(function).collect());
         let fields = [("library_name", text_reply(name)), ("engine", text_reply("LUA")), ("functions", functions)];
-        let code = with_code.then(|| ("library_code", CallReply::Bytes(library.code.clone().into_bytes())));
-        CallReply::Map(fields.into_iter().chain(code).map(|(name, it)| (text_reply(name), it)).collect())
+        let code = with_code.then(|| ("library_code", RedisReply::Bytes(library.code.clone().into_bytes())));
+        RedisReply::Map(fields.into_iter().chain(code).map(|(name, it)| (text_reply(name), it)).collect())
     });
-    Ok(CallReply::List(libraries.collect()))
+    Ok(RedisReply::List(libraries.collect()))
 }

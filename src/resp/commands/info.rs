@@ -7,7 +7,7 @@ use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
 use steadfast_codec::types::SlotMapEpoch;
 use steadfast_raft::service::pubsub::SubscriptionKind;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::text_reply;
@@ -16,7 +16,7 @@ use crate::resp::reply::text_reply;
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// Writes a section: lines of names and values.
-type InfoSectionFn = fn(&RedisPortState, &mut Lines);
+type InfoSectionFn = fn(&RedisPortState, &mut InfoSectionText);
 
 /// All sections, and whether each is shown by default.
 const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
@@ -36,15 +36,15 @@ const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
 ];
 
 #[derive(Debug, Default)]
-struct Lines(String);
+struct InfoSectionText(String);
 
-impl Lines {
+impl InfoSectionText {
     fn add(&mut self, name: &str, value: impl std::fmt::Display) {
         write!(self.0, "{name}:{value}\r\n").expect("a text takes all");
     }
 
     /// Adds a byte count and its human-readable form.
-    fn add_bytes(&mut self, name: &str, bytes: u64) {
+    fn add_size_raw_and_human(&mut self, name: &str, bytes: u64) {
         self.add(name, bytes);
         let units = [('G', 30), ('M', 20), ('K', 10)];
         let unit = units.into_iter().find(|(_, bits)| 0 < bytes >> bits);
@@ -59,13 +59,13 @@ impl Lines {
     }
 }
 
-pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> CallReply {
+pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> RedisReply {
     let is_asked = |name: &str, by_default: bool| {
         let names =
             |names: &[&str]| asked.iter().any(|arg| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes())));
         names(&[name, "all", "everything"]) || by_default && (asked.is_empty() || names(&["default"]))
     };
-    let mut lines = Lines::default();
+    let mut lines = InfoSectionText::default();
     for (name, by_default, write) in SECTIONS {
         if is_asked(name, *by_default) {
             let before = if lines.0.is_empty() { "" } else { "\r\n" };
@@ -76,7 +76,7 @@ pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> CallReply {
     text_reply(&lines.0)
 }
 
-fn write_server_section(port: &RedisPortState, lines: &mut Lines) {
+fn write_server_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let uptime = port.began.elapsed().as_secs();
     lines.add("redis_version", REDIS_VERSION);
     lines.add("redis_mode", if port.cluster.is_some() { "cluster" } else { "standalone" });
@@ -90,35 +90,35 @@ fn write_server_section(port: &RedisPortState, lines: &mut Lines) {
     lines.add("uptime_in_days", uptime / (24 * 3600));
 }
 
-fn write_clients_section(port: &RedisPortState, lines: &mut Lines) {
+fn write_clients_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     lines.add("connected_clients", port.clients.connected_count());
     lines.add("maxclients", port.connections.connections_max);
     lines.add("blocked_clients", port.wait_queues.blocked_count());
 }
 
-fn write_memory_section(port: &RedisPortState, lines: &mut Lines) {
+fn write_memory_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let bytes = port.node.status().shards.iter().map(|shard| shard.bytes).sum();
-    lines.add_bytes("used_memory", bytes);
-    lines.add_bytes("used_memory_dataset", bytes);
+    lines.add_size_raw_and_human("used_memory", bytes);
+    lines.add_size_raw_and_human("used_memory_dataset", bytes);
     if let Err(error) = write_process_memory(lines) {
         tracing::debug!(%error, "the system says nothing of this process's memory");
     }
-    lines.add_bytes("maxmemory", port.node.memory_bytes_max().unwrap_or(0));
+    lines.add_size_raw_and_human("maxmemory", port.node.memory_bytes_max().unwrap_or(0));
     lines.add("maxmemory_policy", port.node.eviction_policy());
     lines.add("mem_allocator", "mimalloc");
 }
 
-fn write_process_memory(lines: &mut Lines) -> ProcResult<()> {
+fn write_process_memory(lines: &mut InfoSectionText) -> ProcResult<()> {
     let process = Process::myself()?;
-    lines.add_bytes("used_memory_rss", process.stat()?.rss_bytes().get());
+    lines.add_size_raw_and_human("used_memory_rss", process.stat()?.rss_bytes().get());
     if let Some(peak_kib) = process.status()?.vmhwm {
-        lines.add_bytes("used_memory_peak", peak_kib << 10);
+        lines.add_size_raw_and_human("used_memory_peak", peak_kib << 10);
     }
-    lines.add_bytes("total_system_memory", Meminfo::current()?.mem_total);
+    lines.add_size_raw_and_human("total_system_memory", Meminfo::current()?.mem_total);
     Ok(())
 }
 
-fn write_persistence_section(port: &RedisPortState, lines: &mut Lines) {
+fn write_persistence_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     // Clients that see it wait and ask again.
     lines.add("loading", u8::from(port.node.status().map_version == SlotMapEpoch(0)));
     // Each acknowledged write is on disk, as with appendfsync always.
@@ -126,8 +126,8 @@ fn write_persistence_section(port: &RedisPortState, lines: &mut Lines) {
     lines.add("aof_enabled", 1);
 }
 
-fn write_stats_section(port: &RedisPortState, lines: &mut Lines) {
-    lines.add("total_connections_received", port.clients.total_connections());
+fn write_stats_section(port: &RedisPortState, lines: &mut InfoSectionText) {
+    lines.add("total_connections_received", port.clients.connections_ever_accepted());
     lines.add("rejected_connections", port.connections.rejected_count());
     let removed = port.node.removed_key_counts();
     lines.add("expired_keys", removed.expired);
@@ -141,7 +141,7 @@ fn write_stats_section(port: &RedisPortState, lines: &mut Lines) {
     port.stats().write_stats(&mut lines.0);
 }
 
-fn write_replication_section(port: &RedisPortState, lines: &mut Lines) {
+fn write_replication_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let status = port.node.status();
     let me = status.member.map(|it| it.1);
     let led = status.shards.iter().filter(|shard| me.is_some() && shard.leader == me).count();
@@ -151,7 +151,7 @@ fn write_replication_section(port: &RedisPortState, lines: &mut Lines) {
     lines.add("shards_led", led);
 }
 
-fn write_cpu_section(_port: &RedisPortState, lines: &mut Lines) {
+fn write_cpu_section(_port: &RedisPortState, lines: &mut InfoSectionText) {
     let times = Process::myself().and_then(|process| process.stat());
     let Ok(stat) = times else { return };
     for (name, ticks) in [("used_cpu_sys", stat.stime), ("used_cpu_user", stat.utime)] {
@@ -160,7 +160,7 @@ fn write_cpu_section(_port: &RedisPortState, lines: &mut Lines) {
     }
 }
 
-fn write_keyspace_section(port: &RedisPortState, lines: &mut Lines) {
+fn write_keyspace_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let keys: u64 = port.node.status().shards.iter().map(|shard| shard.keys).sum();
     if 0 < keys {
         let expires = port.node.keys_with_ttl_count();
@@ -174,8 +174,8 @@ mod tests {
 
     #[test]
     fn byte_counts_also_have_a_human_readable_form() {
-        let mut lines = Lines::default();
-        [7, 1_536, 1 << 20, 5 << 29].into_iter().for_each(|bytes| lines.add_bytes("b", bytes));
+        let mut lines = InfoSectionText::default();
+        [7, 1_536, 1 << 20, 5 << 29].into_iter().for_each(|bytes| lines.add_size_raw_and_human("b", bytes));
         let shown: Vec<_> = lines.0.split("\r\n").skip(1).step_by(2).collect();
         let human = ["b_human:7B", "b_human:1.50K", "b_human:1.00M", "b_human:2.50G"];
         assert_eq!(shown, human);

@@ -8,30 +8,32 @@ use steadfast_raft::service::Node;
 use steadfast_raft::service::cursors::ScanCursorError;
 use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
-use crate::resp::command::{CommandInvocation, RespHandlerResult, is_keyword};
+use crate::resp::command::{ConnectionCommandContext, RespHandlerResult, is_keyword};
 use crate::resp::reply::{count_reply, request_error_reply, text_reply};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
 const KEYS_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = 16 << 20;
 
-pub(super) async fn count_keys(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let keys = port.node.count_keys(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
-    keys.map(count_reply).map_err(|error| port.error_reply(&error, None, false))
+    keys.map(count_reply).map_err(|error| port.request_error_to_redis_error(&error, None, false))
 }
 
-pub(super) async fn random_key(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let key = port.node.random_key(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
-    Ok(key.map_err(|error| port.error_reply(&error, None, false))?.map_or(CallReply::Nil, CallReply::Bytes))
+    Ok(key
+        .map_err(|error| port.request_error_to_redis_error(&error, None, false))?
+        .map_or(RedisReply::Nil, RedisReply::Bytes))
 }
 
-pub(super) async fn flush_all_keys(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn flush_all_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let is_mode = |arg: &Bytes| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC");
     if 1 < it.args.len() || !it.args.iter().all(is_mode) {
         return Err(SYNTAX_ERROR);
@@ -39,14 +41,14 @@ pub(super) async fn flush_all_keys(it: CommandInvocation<'_>) -> RespHandlerResu
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     // After any error, some keys may already be deleted.
     let why = match it.session.port.node.delete_prefix(&Bytes::new(), deadline).await {
-        Ok(done) if done.complete => return Ok(CallReply::Done),
+        Ok(done) if done.complete => return Ok(RedisReply::Done),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
         Err(error) => error.to_string(),
     };
     Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
 }
 
-pub(super) async fn scan(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (node, cursor, options) = (&it.session.login.node, &it.args[0], &it.args[1..]);
     let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
     let (options, rest) = options.as_chunks();
@@ -75,11 +77,11 @@ pub(super) async fn scan(it: CommandInvocation<'_>) -> RespHandlerResult {
     let is_wanted = |it: &ListedKey| {
         kind.is_none_or(|kind| kind.eq_ignore_ascii_case(it.kind.name().as_bytes())) && glob_matches(pattern, &it.key)
     };
-    let keys = keys.into_iter().filter(is_wanted).map(|listed| CallReply::Bytes(listed.key));
-    Ok(CallReply::List(vec![text_reply(&next.to_string()), CallReply::List(keys.collect())]))
+    let keys = keys.into_iter().filter(is_wanted).map(|listed| RedisReply::Bytes(listed.key));
+    Ok(RedisReply::List(vec![text_reply(&next.to_string()), RedisReply::List(keys.collect())]))
 }
 
-pub(super) async fn list_matching_keys(it: CommandInvocation<'_>) -> RespHandlerResult {
+pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (node, pattern) = (&it.session.login.node, &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     let walked = for_each_key(node, literal_prefix(pattern), |key| {
@@ -126,8 +128,8 @@ async fn for_each_key(node: &Node, prefix: &[u8], mut see: impl FnMut(&[u8]) -> 
     Ok(true)
 }
 
-fn sorted_keys_reply(mut keys: Vec<Bytes>) -> CallReply {
+fn sorted_keys_reply(mut keys: Vec<Bytes>) -> RedisReply {
     // A stable sort merges the shards' ascending runs.
     keys.sort();
-    CallReply::List(keys.into_iter().map(CallReply::Bytes).collect())
+    RedisReply::List(keys.into_iter().map(RedisReply::Bytes).collect())
 }

@@ -9,10 +9,10 @@ use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::commands::KeySpec;
 use steadfast_state::commands::args::check_db_index;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};
 
-use super::command::CommandFlag::{
+use super::command::ConnectionCommandFlag::{
     AllowedWhileSubscribed, Audit, DeferredInMulti, ExtraIsSyntaxError, FiltersByRights, ImmediateInMulti, Publishes,
     RunsTransaction, Watches,
 };
@@ -47,7 +47,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .subcommands(acl::SUBCOMMANDS)
         .doc("CAT|DELUSER|DRYRUN|GENPASS|GETUSER|LIST|LOG|SAVE|SETUSER|USERS|WHOAMI [...]",
              "Shows and changes the cluster's users."),
-    declare_command("ASKING", 0..=0, CONNECTION, &[], Immediate(|_| Ok(CallReply::Done)))
+    declare_command("ASKING", 0..=0, CONNECTION, &[], Immediate(|_| Ok(RedisReply::Done)))
         .doc("", "Does nothing: slots are never in a migrating state."),
     declare_command("AUTH", 1..=2, NO_AUTH, &[ImmediateInMulti, ExtraIsSyntaxError], Async(|it| Box::pin(client::auth(it))))
         .doc("[username] password", "Authenticates with a token, or a username and password."),
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("CLUSTER", 1..=UNLIMITED_ARGS, CONNECTION, &[], Async(|it| Box::pin(server::cluster_command(it))))
         .doc("COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|SHARDS|SLOTS [...]",
              "Returns the slot layout, on the Redis Cluster port."),
-    declare_command("COMMAND", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::command_fallback))
+    declare_command("COMMAND", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::bare_command_info_or_help))
         .subcommands(introspection::SUBCOMMANDS)
         .doc("[COUNT|DOCS|GETKEYS|INFO|LIST [...]]", "Describes the supported commands."),
     declare_command("CONFIG", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
@@ -72,13 +72,13 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("ECHO", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(client::ping))
         .doc("message", "Returns the message."),
     declare_command("EXEC", 0..=0, TRANSACTION, &[ImmediateInMulti, RunsTransaction], Async(|it| Box::pin(transaction::handle_exec(it))))
-        .reply_bytes_max(|session| session.transaction.reply_bytes_max())
+        .with_reply_size_bound(|session| session.transaction.reply_bytes_max())
         .doc("", "Executes a transaction, unless a watched key has changed."),
     declare_command("FLUSHALL", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHALL")], Async(|it| Box::pin(keyspace::flush_all_keys(it))))
         .doc("[ASYNC|SYNC]", "Deletes all keys."),
     declare_command("FLUSHDB", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHDB")], Async(|it| Box::pin(keyspace::flush_all_keys(it))))
         .doc("[ASYNC|SYNC]", "Deletes all keys."),
-    declare_command("FUNCTION", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(function::function_fallback))
+    declare_command("FUNCTION", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(function::handle_other_function_subcmd))
         .subcommands(function::SUBCOMMANDS)
         .doc("DELETE|FLUSH|KILL|LIST|LOAD|STATS [...]", "Loads, lists and deletes function libraries, cluster-wide."),
     declare_command("HELLO", 0..=UNLIMITED_ARGS, NO_AUTH, &[ImmediateInMulti], Async(|it| Box::pin(client::hello(it))))
@@ -86,7 +86,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("INFO", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(|it| Ok(info::handle_info(&it.session.port, it.args))))
         .doc("[section ...]", "Returns node information in Redis format."),
     declare_command("KEYS", 1..=1, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::list_matching_keys(it))))
-        .reply_bytes_max(|_| limits::REPLY_BYTES_MAX)
+        .with_reply_size_bound(|_| limits::REPLY_BYTES_MAX)
         .doc("pattern", "Returns the keys that match a pattern. Fails above 100,000 keys or 16 MiB."),
     declare_command("LATENCY", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::LATENCY)
@@ -94,7 +94,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("MULTI", 0..=0, TRANSACTION, &[ImmediateInMulti], Immediate(|it| it.session.transaction.begin()))
         .doc("", "Begins a transaction."),
     declare_command("PING", 0..=1, CONNECTION, &[DeferredInMulti], Immediate(client::ping))
-        .subscriber_reply(client::subscriber_ping_reply)
+        .with_subscribed_mode_reply(client::subscriber_ping_reply)
         .doc("[message]", "Returns the message, or PONG."),
     declare_command("PSUBSCRIBE", 1..=UNLIMITED_ARGS, PUBSUB, &[], subscribe_handler("psubscribe", Pattern))
         .doc("pattern [pattern ...]", "Subscribes to channels that match the patterns."),
@@ -110,9 +110,9 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Closes the connection."),
     declare_command("RANDOMKEY", 0..=0, READ, &[], Async(|it| Box::pin(keyspace::random_key(it))))
         .doc("", "Returns a random key."),
-    declare_command("READONLY", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(client::read_only))
+    declare_command("READONLY", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(client::handle_readonly_command))
         .doc("", "Enables local, possibly stale reads on this connection."),
-    declare_command("READWRITE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(client::read_write))
+    declare_command("READWRITE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(client::handle_readwrite_command))
         .doc("", "Undoes READONLY."),
     declare_command("RESET", 0..=0, NO_AUTH, &[ImmediateInMulti, AllowedWhileSubscribed], Immediate(client::reset_connection))
         .doc("", "Resets the connection's state."),
@@ -123,7 +123,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("SCRIPT", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(server::script_command))
         .subcommands(server::SCRIPT)
         .doc("EXISTS|FLUSH|HELP|KILL|LOAD [...]", "Manages the node's script cache for EVALSHA."),
-    declare_command("SELECT", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(|it| check_db_index(&it.args[0]).map(|()| CallReply::Done)))
+    declare_command("SELECT", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(|it| check_db_index(&it.args[0]).map(|()| RedisReply::Done)))
         .doc("0", "Does nothing: there is one database."),
     declare_command("SLOWLOG", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::SLOWLOG)
@@ -145,9 +145,9 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[channel ...]", "Unsubscribes from these channels, or all."),
     declare_command("UNWATCH", 0..=0, TRANSACTION, &[DeferredInMulti], Immediate(transaction::unwatch))
         .doc("", "Unwatches all keys."),
-    declare_command("WAIT", 2..=2, CONNECTION, &[DeferredInMulti], Immediate(server::wait_command))
+    declare_command("WAIT", 2..=2, CONNECTION, &[DeferredInMulti], Immediate(server::wait_reply_from_quorum_size))
         .doc("replicas timeout", "Returns how many replicas have each acknowledged write on disk."),
-    declare_command("WAITAOF", 3..=3, CONNECTION, &[], Immediate(server::wait_aof))
+    declare_command("WAITAOF", 3..=3, CONNECTION, &[], Immediate(server::waitaof_reply_from_quorum_size))
         .doc("local replicas timeout", "Returns 1 for the leader, then the result of WAIT."),
     declare_command("WATCH", 1..=UNLIMITED_ARGS, TRANSACTION, &[ImmediateInMulti, Watches], Async(|it| Box::pin(transaction::watch(it))))
         .key_spec(KeySpec::ALL)

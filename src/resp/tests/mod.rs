@@ -13,7 +13,7 @@ use steadfast_raft::sys::disk::Disk;
 use steadfast_raft::sys::disk::sim::SimDisk;
 use steadfast_raft::sys::net::PeerAddress;
 use steadfast_raft::sys::net::sim::SimNetwork;
-use steadfast_raft::sys::runtime::{RuntimeThreads, spawn, with_seed};
+use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
 use steadfast_raft::transport::token::ClusterToken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
@@ -86,7 +86,7 @@ async fn start_node(token: ClusterToken) -> Node {
     let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let seams = NodeIo {
-        threads: RuntimeThreads::default(),
+        threads: RuntimeHandlePool::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk: Arc::clone(&disk),
         net: Arc::new(SimNetwork::new(7).host_network("m1")),

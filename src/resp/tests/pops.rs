@@ -242,12 +242,12 @@ fn a_push_wakes_one_client_per_item() {
         for _ in 0..1_000 {
             clients.push(connect_blocked(&port, "BLPOP q 0").await);
         }
-        let tried = port.wait_queues.turns_given();
+        let tried = port.wait_queues.total_wakeups_granted();
         assert_eq!(client.run_inline("RPUSH q 0 1 2").await, ":3");
         for (n, waiting) in clients.iter_mut().take(3).enumerate() {
             waiting.expect_bytes(&array_reply(&["q", &n.to_string()])).await;
         }
-        assert_eq!(port.wait_queues.turns_given() - tried, 3);
+        assert_eq!(port.wait_queues.total_wakeups_granted() - tried, 3);
         let items: Vec<_> = (3..1_000).map(|n| n.to_string()).collect();
         assert_eq!(client.run_inline(&format!("RPUSH q {}", items.join(" "))).await, ":997");
         for (item, waiting) in items.iter().zip(&mut clients[3..]) {

@@ -11,7 +11,7 @@ use super::stderr::print_stderr;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
 use crate::api::membership::State;
 use crate::client::Client;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 use crate::output::report::ClusterHealthVerdict;
 
@@ -79,7 +79,7 @@ pub enum ClusterSubcommand {
 }
 
 impl ClusterSubcommand {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         match self {
             Self::Init { nodes, shards, replicas, eviction: policy } => {
                 let count = nodes.len();
@@ -87,10 +87,10 @@ impl ClusterSubcommand {
                 if policy.is_some() {
                     get_or_set_eviction(client, policy, quiet).await?;
                 }
-                Ok(CliOutput::Bootstrapped { answer, count })
+                Ok(CliCommandResult::Bootstrapped { answer, count })
             }
             Self::Status => show_cluster_status(client).await,
-            Self::Topology => Ok(CliOutput::Topology(survey_cluster(client).await?)),
+            Self::Topology => Ok(CliCommandResult::Topology(survey_cluster(client).await?)),
             Self::History { operation, wait } => show_membership_history(client, operation, wait, quiet).await,
             Self::Eviction { policy } => get_or_set_eviction(client, policy, quiet).await,
             Self::Wait(command) => Ok(command.run(client).await?),
@@ -112,7 +112,11 @@ closest to expiry. The volatile policies evict only keys with a TTL.
 
 Nothing is evicted unless the nodes have a limit: see --memory-limit in `steadfast start --help`.";
 
-async fn get_or_set_eviction(client: &Client, policy: Option<String>, quiet: bool) -> Result<CliOutput, CliError> {
+async fn get_or_set_eviction(
+    client: &Client,
+    policy: Option<String>,
+    quiet: bool,
+) -> Result<CliCommandResult, CliError> {
     let eviction = match policy {
         Some(policy) => client.set_eviction(&policy).await?,
         None => client.eviction().await?,
@@ -124,7 +128,7 @@ async fn get_or_set_eviction(client: &Client, policy: Option<String>, quiet: boo
         let of_limits = warnings.iter().filter(|warning| codes.contains(&&*warning.code));
         of_limits.for_each(|warning| print_stderr(&warning.to_string()));
     }
-    Ok(CliOutput::Eviction(eviction))
+    Ok(CliCommandResult::Eviction(eviction))
 }
 
 const HISTORY_HELP: &str = "\
@@ -145,7 +149,7 @@ async fn show_membership_history(
     id: Option<u64>,
     wait: bool,
     quiet: bool,
-) -> Result<CliOutput, CliError> {
+) -> Result<CliCommandResult, CliError> {
     let Some(id) = id else {
         let mut operations = client.operations().await?;
         while let Some(at) = operations.iter().position(|it| it.state == State::Running)
@@ -153,14 +157,14 @@ async fn show_membership_history(
         {
             let operation = wait_for_operation(client, operations.swap_remove(at), quiet).await;
             if operation.state == State::Running {
-                return Ok(CliOutput::Membership(MembershipCliOutput::Started { operation, waited: true }));
+                return Ok(CliCommandResult::Membership(MembershipCliOutput::Started { operation, waited: true }));
             }
             operations = client.operations().await?;
         }
-        return Ok(CliOutput::Membership(MembershipCliOutput::History(operations)));
+        return Ok(CliCommandResult::Membership(MembershipCliOutput::History(operations)));
     };
     let operation = client.operation(id).await?;
-    Ok(CliOutput::Membership(if wait {
+    Ok(CliCommandResult::Membership(if wait {
         let operation = wait_for_operation(client, operation, quiet).await;
         MembershipCliOutput::Started { operation, waited: true }
     } else {
@@ -202,7 +206,7 @@ cluster is healthy; warnings do not change that.";
 const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-async fn show_cluster_status(client: &Client) -> Result<CliOutput, CliError> {
+async fn show_cluster_status(client: &Client) -> Result<CliCommandResult, CliError> {
     let started = Instant::now();
     let mut report = survey_cluster(client).await?;
     while report.verdict == ClusterHealthVerdict::Unavailable && started.elapsed() < LEADERLESS_GRACE {
@@ -214,7 +218,7 @@ async fn show_cluster_status(client: &Client) -> Result<CliOutput, CliError> {
         let operations = client.operations_at(endpoint).await.unwrap_or_default();
         report.add_operation_notices(&operations);
     }
-    Ok(CliOutput::Status(report))
+    Ok(CliCommandResult::Status(report))
 }
 
 const TOPOLOGY_HELP: &str = "\

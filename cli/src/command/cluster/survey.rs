@@ -69,7 +69,7 @@ pub(super) async fn survey_with_timeouts(
         heard = join_all(answered.iter().map(|it| with_optional_deadline(deadline, client.shards(it)))).await;
     }
     let heard: Vec<ShardsView> = heard.into_iter().flatten().flatten().collect();
-    Ok(ClusterReport::with_peer_reports(to_endpoint_reports(known), &heard))
+    Ok(ClusterReport::from_status_and_peer_reports(to_endpoint_reports(known), &heard))
 }
 
 fn has_unresponsive_node(known: &ClusterStatusByEndpoint) -> bool {
@@ -81,7 +81,7 @@ fn has_unresponsive_node(known: &ClusterStatusByEndpoint) -> bool {
 fn to_endpoint_reports(known: ClusterStatusByEndpoint) -> Vec<EndpointStatusResult> {
     let witness = |(endpoint, view): (String, Result<_, _>)| EndpointStatusResult {
         endpoint,
-        view: view.map_err(|error| failure_reason(&error)),
+        view: view.map_err(|error| error_text_without_endpoint(&error)),
     };
     known.into_iter().map(witness).collect()
 }
@@ -128,7 +128,7 @@ async fn with_optional_deadline<T>(deadline: Option<Instant>, work: impl Future<
 }
 
 /// Returns why an endpoint did not respond, without its name.
-fn failure_reason(error: &ClientError) -> String {
+fn error_text_without_endpoint(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { tried } => tried.iter().map(|(_, why)| why.as_str()).collect::<Vec<_>>().join(", "),
         ClientError::NoAnswer { why, .. } | ClientError::Strange { why, .. } => why.clone(),

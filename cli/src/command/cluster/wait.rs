@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::survey::{StatusPollTimeouts, survey_with_timeouts};
 use crate::client::{Client, ClientError};
 use crate::command::args::parse_wait_duration;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::report::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
 
 pub(super) const HELP: &str = "\
@@ -43,10 +43,10 @@ pub struct ClusterWaitCliArgs {
 }
 
 impl ClusterWaitCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, ClientError> {
+    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, ClientError> {
         let started = Instant::now();
         let deadline = started + self.timeout;
-        let mut report = empty_report(client);
+        let mut report = all_unresponsive_report(client);
         // The client's timeout is that of the whole wait, which one silent address would use up.
         let others = STRAGGLER_TIMEOUT.min(self.timeout / 5);
         let timeout = Some(StatusPollTimeouts { first: RESPONSE_TIMEOUT, others });
@@ -60,11 +60,11 @@ impl ClusterWaitCliArgs {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(CliOutput::Waited { goal: self.goal, waited: started.elapsed(), report })
+        Ok(CliCommandResult::Waited { goal: self.goal, waited: started.elapsed(), report })
     }
 }
 
-fn empty_report(client: &Client) -> ClusterReport {
+fn all_unresponsive_report(client: &Client) -> ClusterReport {
     let silent = |endpoint: &String| EndpointStatusResult {
         endpoint: endpoint.clone(),
         view: Err("no response in time".to_owned()),

@@ -44,7 +44,7 @@ impl ImportCheckpointFile {
     }
 
     /// Returns the starting point: the beginning or, with `resume`, the checkpoint.
-    pub(super) fn starting_point(&self, name: &str, resume: bool) -> Result<ImportCheckpoint, CliError> {
+    pub(super) fn load_checkpoint_or_start_new(&self, name: &str, resume: bool) -> Result<ImportCheckpoint, CliError> {
         let Some(path) = &self.path else { return Ok(self.current.clone()) };
         let kept = fs::read(path).ok();
         let kept = kept.and_then(|text| serde_json::from_slice::<ImportCheckpoint>(&text).ok());
@@ -68,7 +68,7 @@ impl ImportCheckpointFile {
     }
 
     fn why_cannot_resume(&self, kept: &ImportCheckpoint) -> Option<&'static str> {
-        let is_of = |(now, kept): (&RedisScanPosition, &RedisScanPosition)| now.is_same_scan(kept);
+        let is_of = |(now, kept): (&RedisScanPosition, &RedisScanPosition)| now.has_same_server_run_id(kept);
         if kept.cluster != self.current.cluster {
             Some("the interrupted import went to another cluster")
         } else if kept.file_bytes != self.current.file_bytes {
@@ -132,7 +132,7 @@ mod tests {
             place: None,
         };
         let begin = |now: ImportCheckpoint, resume| {
-            let kept = ImportCheckpointFile::new(&path, now).starting_point("f", resume);
+            let kept = ImportCheckpointFile::new(&path, now).load_checkpoint_or_start_new("f", resume);
             kept.map(|kept| kept.lines).map_err(|error| error.to_string())
         };
         assert_eq!(begin(of("a", 0, 10), false), Ok(0));

@@ -41,7 +41,7 @@ struct CsvDialect {
 }
 
 /// A row used to detect the dialect, with its line number.
-type CsvSampleRow = (u64, Vec<String>);
+type CsvDialectDetectionRow = (u64, Vec<String>);
 
 /// Yields text line by line, so the CSV reader never buffers past its current row.
 struct LineByLineReader<R> {
@@ -128,7 +128,7 @@ impl<R: BufRead> CsvKeyReader<R> {
             }
             let text = if self.dialect.trims_spaces { text.trim() } else { text };
             let name = self.dialect.columns.get(i).map_or("", String::as_str);
-            set_column_value(&mut line, name, text).map_err(|why| ImportParseError::invalid_key(at, &why))?;
+            set_column_value(&mut line, name, text).map_err(|why| ImportParseError::invalid_record(at, &why))?;
         }
         // Of two columns for the same each row fills one.
         line.key.take_if(|key| key.is_empty() && line.key64.is_some());
@@ -189,7 +189,7 @@ impl CsvDialect {
             let trims_spaces = names.iter().any(|name| name.trim() != name);
             return Ok(Self { delimiter: *delimiter, skip_rows: skip + 1, columns, has_header: true, trims_spaces });
         }
-        let first = samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| is_partial_header(&it.1)));
+        let first = samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| has_only_known_column_names(&it.1)));
         if let Some((line, _)) = first {
             let why = "it looks like a header, but lacks a key or value column";
             let fix = "name the columns key and value; if it is really a key, add the header \
@@ -200,8 +200,12 @@ impl CsvDialect {
     }
 
     /// Detects the dialect of a key-value table without a header.
-    fn detect_headerless(samples: &[(u8, Vec<CsvSampleRow>)], skip_rows: usize) -> Result<Self, ImportParseError> {
-        let is_pair = |(_, row): &CsvSampleRow| 2 <= row.len() && row[2..].iter().all(|more| more.trim().is_empty());
+    fn detect_headerless(
+        samples: &[(u8, Vec<CsvDialectDetectionRow>)],
+        skip_rows: usize,
+    ) -> Result<Self, ImportParseError> {
+        let is_pair =
+            |(_, row): &CsvDialectDetectionRow| 2 <= row.len() && row[2..].iter().all(|more| more.trim().is_empty());
         let fits = samples.iter().filter(|(_, rows)| rows.iter().skip(skip_rows).all(is_pair));
         let (delimiter, rows) = match fits.collect::<Vec<_>>()[..] {
             [(delimiter, rows)] => (*delimiter, rows),
@@ -228,7 +232,7 @@ impl CsvDialect {
 }
 
 /// Returns the first rows that are not empty, each with its line, as they are with this delimiter.
-fn sample_rows(head: &[u8], delimiter: u8, is_whole: bool) -> Vec<CsvSampleRow> {
+fn sample_rows(head: &[u8], delimiter: u8, is_whole: bool) -> Vec<CsvDialectDetectionRow> {
     let mut rows = new_csv_reader(head, delimiter);
     let (mut row, mut found) = (ByteRecord::new(), Vec::new());
     while found.len() < SAMPLE_ROWS
@@ -250,7 +254,7 @@ fn is_header(row: &[String]) -> bool {
 }
 
 /// Whether a row looks like an incomplete header rather than data.
-fn is_partial_header(row: &[String]) -> bool {
+fn has_only_known_column_names(row: &[String]) -> bool {
     let is_name = |field: &String| {
         let field = field.trim();
         !field.is_empty() && COLUMN_NAMES.iter().any(|name| field.eq_ignore_ascii_case(name))

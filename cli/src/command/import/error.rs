@@ -19,7 +19,7 @@ impl ImportParseError {
         Self { line, why: why.to_owned(), fix: fix.to_owned() }
     }
 
-    pub(super) fn invalid_key(line: u64, why: &str) -> Self {
+    pub(super) fn invalid_record(line: u64, why: &str) -> Self {
         Self::new(line, why, "correct the line and import the file again")
     }
 

@@ -15,17 +15,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A node may evict once less than 1/N of its limit is free.
 const FREE_MEMORY_DIVISOR: u64 = 32;
 
-pub(super) async fn import_eviction_warning(client: &Client) -> Option<Warning> {
+pub(super) async fn fetch_import_evicted_warning(client: &Client) -> Option<Warning> {
     find_warning(client, Warning::IMPORT_EVICTED).await
 }
 
 /// Returns that warning if it has changed since `before`. Waits for it if memory is short.
-pub(super) async fn new_eviction_warning(client: &Client, before: Option<&Warning>) -> Option<Warning> {
+pub(super) async fn wait_for_new_eviction_warning(client: &Client, before: Option<&Warning>) -> Option<Warning> {
     let deadline = Instant::now() + EVICTION_DELAY_MAX;
     loop {
         // First, because eviction ends the shortage.
-        let is_short = is_memory_low(client).await;
-        let changed = import_eviction_warning(client).await.filter(|now| Some(now) != before);
+        let is_short = is_eviction_likely(client).await;
+        let changed = fetch_import_evicted_warning(client).await.filter(|now| Some(now) != before);
         if changed.is_some() || !is_short || deadline <= Instant::now() {
             return changed;
         }
@@ -33,7 +33,7 @@ pub(super) async fn new_eviction_warning(client: &Client, before: Option<&Warnin
     }
 }
 
-async fn is_memory_low(client: &Client) -> bool {
+async fn is_eviction_likely(client: &Client) -> bool {
     let Ok(cache) = client.cache_stats_from_any_node().await else { return false };
     let is_full = cache.memory_bytes_max.is_some_and(|max| max - max / FREE_MEMORY_DIVISOR < cache.memory_bytes);
     cache.policy != "noeviction" && (is_full || find_warning(client, Warning::UNEVEN_MEMORY).await.is_some())

@@ -13,7 +13,7 @@ use crate::api::duration::parse_ms;
 /// Fewest bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 << 10;
 
-pub(super) struct JsonObjectReader<R> {
+pub(super) struct JsonRecordStreamReader<R> {
     text: R,
     ended: bool,
     /// What was read; everything before `offset` is consumed.
@@ -21,11 +21,11 @@ pub(super) struct JsonObjectReader<R> {
     offset: usize,
     /// The number of the line that `offset` is on.
     line: u64,
-    array: JsonArrayState,
+    array: TopLevelJsonArrayState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JsonArrayState {
+enum TopLevelJsonArrayState {
     Unknown,
     None,
     Open,
@@ -89,9 +89,9 @@ impl<'de> Deserialize<'de> for JsonScalarText {
     }
 }
 
-impl<R: BufRead> JsonObjectReader<R> {
+impl<R: BufRead> JsonRecordStreamReader<R> {
     pub(super) fn new(text: R) -> Self {
-        let array = JsonArrayState::Unknown;
+        let array = TopLevelJsonArrayState::Unknown;
         Self { text, ended: false, buffer: Vec::new(), offset: 0, line: 1, array }
     }
 
@@ -107,7 +107,7 @@ impl<R: BufRead> JsonObjectReader<R> {
                     Some(Ok(object)) => {
                         let end = self.offset + objects.byte_offset();
                         self.advance_to(end);
-                        match object.into_export_line().map_err(|why| ImportParseError::invalid_key(line, &why))? {
+                        match object.into_export_line().map_err(|why| ImportParseError::invalid_record(line, &why))? {
                             Some(read) => return Ok(Some((line, read))),
                             None => continue,
                         }
@@ -120,10 +120,10 @@ impl<R: BufRead> JsonObjectReader<R> {
             } else if self.ended {
                 let cut = "its array is not closed, so it is truncated";
                 let fix = "get the whole file again";
-                let is_cut = self.array == JsonArrayState::Open;
+                let is_cut = self.array == TopLevelJsonArrayState::Open;
                 return if is_cut { Err(ImportParseError::new(line, cut, fix)) } else { Ok(None) };
             }
-            self.grow_buffer()?;
+            self.read_more_input()?;
         }
     }
 
@@ -131,10 +131,12 @@ impl<R: BufRead> JsonObjectReader<R> {
         while let Some(byte) = self.buffer.get(self.offset) {
             self.array = match (byte, self.array) {
                 (b' ' | b'\t' | b'\r' | b'\n', list) => list,
-                (b'[', JsonArrayState::Unknown) | (b',', JsonArrayState::Open) => JsonArrayState::Open,
-                (b']', JsonArrayState::Open) => JsonArrayState::Closed,
-                (_, JsonArrayState::Unknown) => {
-                    self.array = JsonArrayState::None;
+                (b'[', TopLevelJsonArrayState::Unknown) | (b',', TopLevelJsonArrayState::Open) => {
+                    TopLevelJsonArrayState::Open
+                }
+                (b']', TopLevelJsonArrayState::Open) => TopLevelJsonArrayState::Closed,
+                (_, TopLevelJsonArrayState::Unknown) => {
+                    self.array = TopLevelJsonArrayState::None;
                     return;
                 }
                 _ => return,
@@ -150,7 +152,7 @@ impl<R: BufRead> JsonObjectReader<R> {
     }
 
     /// Doubles the buffer, so that a long object is not parsed too often.
-    fn grow_buffer(&mut self) -> Result<(), ImportParseError> {
+    fn read_more_input(&mut self) -> Result<(), ImportParseError> {
         self.buffer.drain(..self.offset);
         self.offset = 0;
         let held = self.buffer.len();

@@ -21,7 +21,7 @@ use super::stderr::{print_stderr, progress_bar};
 use super::text;
 use crate::api::bulk::{ImportAnswer, Line};
 use crate::client::{Client, ClientError};
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 
 mod checkpoint;
@@ -95,7 +95,7 @@ pub struct ImportCliArgs {
 }
 
 impl ImportCliArgs {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         if let Some(url) = &self.from {
             return self.import_from_redis_server(client, url, quiet).await;
         }
@@ -105,16 +105,16 @@ impl ImportCliArgs {
             return self.import_from_pipe(client, io::stdin(), "standard input", quiet).await;
         }
         if fs::metadata(&path).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
-            let pipe = File::open(&path).map_err(|error| read_error(&path, &error))?;
+            let pipe = File::open(&path).map_err(|error| unreadable_file_error(&path, &error))?;
             return self.import_from_pipe(client, pipe, &path.display().to_string(), quiet).await;
         }
         let bar = progress_bar(FILE_BAR_TEMPLATE, quiet);
-        let (mut source, file_bytes) = self.open_source_file(&path, &bar)?;
-        print_detected_format(&source, quiet);
+        let (mut source, file_bytes) = self.validate_and_open_source_file(&path, &bar)?;
+        print_source_caveat(&source, quiet);
         let now =
             ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
         let keeper = ImportCheckpointFile::new(&path, now);
-        let before = keeper.starting_point(&path.display().to_string(), self.resume)?.lines;
+        let before = keeper.load_checkpoint_or_start_new(&path.display().to_string(), self.resume)?.lines;
         let mut skipped = Vec::new();
         while source.lines_read < before && source.append_next_line(&mut skipped)? {
             skipped.clear();
@@ -122,7 +122,12 @@ impl ImportCliArgs {
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
-    async fn import_from_redis_server(&self, client: &Client, url: &str, quiet: bool) -> Result<CliOutput, CliError> {
+    async fn import_from_redis_server(
+        &self,
+        client: &Client,
+        url: &str,
+        quiet: bool,
+    ) -> Result<CliCommandResult, CliError> {
         let mut server = RedisServerScanner::connect(url)?;
         // There is no input file to keep a checkpoint beside.
         let name = server.name.replace("://", "-");
@@ -133,13 +138,13 @@ impl ImportCliArgs {
             ..ImportCheckpoint::default()
         };
         let keeper = ImportCheckpointFile::new(Path::new(&name), now);
-        let ImportCheckpoint { lines, place, .. } = keeper.starting_point(&server.name, self.resume)?;
+        let ImportCheckpoint { lines, place, .. } = keeper.load_checkpoint_or_start_new(&server.name, self.resume)?;
         keeper.check_writable()?;
         let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
         bar.set_length(server.estimated_keys);
         server.resume_from(place.unwrap_or_default(), bar.clone());
         let mut source = ImportSource::from_redis_server(server, lines);
-        print_detected_format(&source, quiet);
+        print_source_caveat(&source, quiet);
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
@@ -150,20 +155,20 @@ impl ImportCliArgs {
         bytes: impl Read + 'static,
         name: &str,
         quiet: bool,
-    ) -> Result<CliOutput, CliError> {
+    ) -> Result<CliCommandResult, CliError> {
         if self.resume {
             let what = format!("{name} cannot be resumed: it can be read only once");
             let advice = "steadfast import FILE --resume".to_owned();
             return Err(CliError::usage(what, advice));
         }
         let mut source = ImportSource::new(bytes, name)?;
-        print_detected_format(&source, quiet);
+        print_source_caveat(&source, quiet);
         self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &ImportCheckpointFile::disabled()).await
     }
 
     /// Opens a file that can be imported whole, and returns how long it is.
-    fn open_source_file(&self, path: &Path, bar: &ProgressBar) -> Result<(ImportSource, u64), CliError> {
-        let unreadable = |error: io::Error| read_error(path, &error);
+    fn validate_and_open_source_file(&self, path: &Path, bar: &ProgressBar) -> Result<(ImportSource, u64), CliError> {
+        let unreadable = |error: io::Error| unreadable_file_error(path, &error);
         let name = path.display().to_string();
         let mut file = File::open(path).map_err(unreadable)?;
         let file_bytes = file.metadata().map_err(unreadable)?.len();
@@ -199,8 +204,8 @@ impl ImportCliArgs {
         source: &mut ImportSource,
         bar: &ProgressBar,
         keeper: &ImportCheckpointFile,
-    ) -> Result<CliOutput, CliError> {
-        let evicted_before = evictions::import_eviction_warning(client).await;
+    ) -> Result<CliCommandResult, CliError> {
+        let evicted_before = evictions::fetch_import_evicted_warning(client).await;
         let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
         loop {
             let (first_line, mut part) = (source.lines_read + 1, Vec::new());
@@ -217,7 +222,7 @@ impl ImportCliArgs {
                 break;
             }
             let sent = client.import(part.into(), first_line, self.if_absent).await;
-            let done = sent.map_err(|error| import_stopped_error(error, all.lines, source, keeper))?;
+            let done = sent.map_err(|error| checkpoint_and_wrap_error(error, all.lines, source, keeper))?;
             keeper.save(source, done.lines)?;
             all = ImportAnswer {
                 lines: done.lines,
@@ -240,10 +245,10 @@ impl ImportCliArgs {
         }
         keeper.remove();
         // Also with --quiet: keys that were reported as imported may be gone.
-        if let Some(evicted) = evictions::new_eviction_warning(client, evicted_before.as_ref()).await {
+        if let Some(evicted) = evictions::wait_for_new_eviction_warning(client, evicted_before.as_ref()).await {
             print_stderr(&evicted.to_string());
         }
-        Ok(CliOutput::Keys(KeyCommandOutput::Imported(all, source.skipped_keys())))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::Imported(all, source.skipped_keys())))
     }
 
     fn add_progress_to_error(&self, error: CliError, lines: u64) -> CliError {
@@ -262,14 +267,14 @@ async fn target_cluster_id(client: &Client) -> Result<Option<String>, CliError> 
 }
 
 /// Prints the detected format, unless the source declares it.
-fn print_detected_format(source: &ImportSource, quiet: bool) {
-    if let Some(remark) = source.format_description().filter(|_| !quiet) {
+fn print_source_caveat(source: &ImportSource, quiet: bool) {
+    if let Some(remark) = source.source_caveat().filter(|_| !quiet) {
         print_stderr(&format!("{} {remark}", source.name));
     }
 }
 
 /// Explains why an import stopped, and up to where all is imported.
-fn import_stopped_error(
+fn checkpoint_and_wrap_error(
     error: ClientError,
     lines: u64,
     source: &mut ImportSource,
@@ -306,7 +311,7 @@ fn last_line(file: File) -> io::Result<Vec<u8>> {
     Ok(last)
 }
 
-fn read_error(path: &Path, error: &io::Error) -> CliError {
+fn unreadable_file_error(path: &Path, error: &io::Error) -> CliError {
     // What was typed may hold a password.
     if path.to_str().is_some_and(|path| path.starts_with("redis") && path.contains("://")) {
         return CliError::usage("that is a server address, not a file", "steadfast import --from redis://HOST:PORT");

@@ -21,7 +21,7 @@ use steadfast_rdb::{SIGNATURE_BYTES, is_rdb};
 
 use super::csv_keys::CsvKeyReader;
 use super::error::{ImportParseError, LINE_BYTES_MAX, unusable_source_error};
-use super::json_keys::JsonObjectReader;
+use super::json_keys::JsonRecordStreamReader;
 use super::redis::rdb::RdbImportSource;
 use super::redis::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::{FORMAT, Line, Manifest};
@@ -56,7 +56,7 @@ type BoxedTextReader = Box<dyn BufRead>;
 
 enum ImportFormatReader {
     Export(BoxedTextReader),
-    Json(JsonObjectReader<BoxedTextReader>),
+    Json(JsonRecordStreamReader<BoxedTextReader>),
     Csv(CsvKeyReader<BoxedTextReader>),
     Rdb(Box<RdbImportSource>),
     Server(Box<RedisServerScanner>),
@@ -77,13 +77,13 @@ impl ImportSource {
         text.by_ref().take(FORMAT_DETECTION_BYTES).read_to_end(&mut head).map_err(unreadable)?;
         let is_whole = (head.len() as u64) < FORMAT_DETECTION_BYTES;
         let text: BoxedTextReader = Box::new(BufReader::new(Cursor::new(head.clone()).chain(text)));
-        if let Some((what, advice)) = detect_binary_format(&head) {
+        if let Some((what, advice)) = unsupported_format_reason(&head) {
             return Err(unusable_source_error(name, what, advice));
         }
         let form = if looks_like_export(&head) {
             ImportFormatReader::Export(text)
         } else if looks_like_json(&head) {
-            ImportFormatReader::Json(JsonObjectReader::new(text))
+            ImportFormatReader::Json(JsonRecordStreamReader::new(text))
         } else {
             let table = CsvKeyReader::new(text, &head, is_whole);
             ImportFormatReader::Csv(table.map_err(|misread| misread.into_command_error(name))?)
@@ -118,7 +118,7 @@ impl ImportSource {
     }
 
     /// Describes the detected format, unless the source declares it.
-    pub(super) fn format_description(&self) -> Option<&'static str> {
+    pub(super) fn source_caveat(&self) -> Option<&'static str> {
         if let ImportFormatReader::Csv(table) = &self.input
             && !table.has_header()
         {
@@ -167,7 +167,7 @@ impl ImportSource {
                     read = false;
                 }
                 self.lines_read += u64::from(read);
-                self.track_export_line(&part[begin..]);
+                self.count_keys_and_note_end_marker(&part[begin..]);
                 self.skipping &= is_continuation_line(&part[begin..]);
                 if self.skipping {
                     part.truncate(begin);
@@ -179,27 +179,27 @@ impl ImportSource {
             ImportFormatReader::Json(objects) => objects.next_key(),
             ImportFormatReader::Csv(table) => table.next_key(),
             ImportFormatReader::Rdb(_) | ImportFormatReader::Server(_) if !self.rest.is_empty() => {
-                return Ok(self.append_continuation_line(part));
+                return Ok(self.append_next_queued_line(part));
             }
             ImportFormatReader::Rdb(dump) => {
                 let lines = dump.next_key_lines();
-                return Ok(self.begin_key(lines, part));
+                return Ok(self.queue_key_and_emit_first_line(lines, part));
             }
             ImportFormatReader::Server(server) => {
                 let lines = server.next_key_lines(self.lines_read)?;
-                return Ok(self.begin_key(lines, part));
+                return Ok(self.queue_key_and_emit_first_line(lines, part));
             }
         };
         let Some((at, line)) = next.map_err(|error| error.into_command_error(&self.name))? else {
             return Ok(false);
         };
         validate_key_line(&line)
-            .map_err(|why| ImportParseError::invalid_key(at, &why).into_command_error(&self.name))?;
+            .map_err(|why| ImportParseError::invalid_record(at, &why).into_command_error(&self.name))?;
         self.lines_read += 1;
         if self.lines_read < at {
             self.pending_key = Some((at, line));
             if self.lines_read == 1 {
-                synthetic_manifest().push_to(part);
+                blank_export_header_line().push_to(part);
             } else {
                 part.push(b'\n');
             }
@@ -211,16 +211,16 @@ impl ImportSource {
     }
 
     /// Appends the first line of a Redis key. Returns whether there is one.
-    fn begin_key(&mut self, lines: Option<Vec<Line>>, part: &mut Vec<u8>) -> bool {
+    fn queue_key_and_emit_first_line(&mut self, lines: Option<Vec<Line>>, part: &mut Vec<u8>) -> bool {
         (self.rest, self.skipping) = (lines.unwrap_or_default().into(), false);
         if 1 < self.rest.len() {
             self.spans.push(self.lines_read..self.lines_read + self.rest.len() as u64);
         }
-        self.append_continuation_line(part)
+        self.append_next_queued_line(part)
     }
 
     /// Appends its next line: a blank one if the cluster did not store the first.
-    fn append_continuation_line(&mut self, part: &mut Vec<u8>) -> bool {
+    fn append_next_queued_line(&mut self, part: &mut Vec<u8>) -> bool {
         let Some(line) = self.rest.pop_front() else { return false };
         self.lines_read += 1;
         if self.skipping {
@@ -232,7 +232,7 @@ impl ImportSource {
     }
 
     /// Counts the keys of an export, and notes its end marker.
-    fn track_export_line(&mut self, line: &[u8]) {
+    fn count_keys_and_note_end_marker(&mut self, line: &[u8]) {
         if is_first_line_of_key(line) {
             self.keys += 1;
         } else if !is_continuation_line(line)
@@ -272,7 +272,7 @@ fn peek_head(mut bytes: Box<dyn Read>, count: u64) -> io::Result<(Vec<u8>, Box<d
 }
 
 /// A manifest for sources without one: nodes of the first release require it.
-fn synthetic_manifest() -> Line {
+fn blank_export_header_line() -> Line {
     let manifest = Manifest {
         format: FORMAT,
         cluster: String::new(),
@@ -333,7 +333,7 @@ fn validate_key_line(line: &Line) -> Result<(), String> {
 }
 
 /// Identifies a binary file and suggests what to do with it.
-fn detect_binary_format(head: &[u8]) -> Option<(&'static str, &'static str)> {
+fn unsupported_format_reason(head: &[u8]) -> Option<(&'static str, &'static str)> {
     if head.trim_ascii().is_empty() {
         return Some(("it is empty", "use a file that has keys"));
     }

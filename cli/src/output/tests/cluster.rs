@@ -61,12 +61,12 @@ fn cluster_report(nodes: &[u32], shards: u32) -> ClusterReport {
     ClusterReport::from_endpoint_reports((1..=3).map(witness).collect())
 }
 
-fn render_to_string(output: &CliOutput, style: TerminalStyle) -> String {
+fn render_to_string(output: &CliCommandResult, style: TerminalStyle) -> String {
     String::from_utf8(render_to_bytes(output, OutputFormat::Table, style)).expect("text")
 }
 
 #[track_caller]
-fn assert_rendered(output: &CliOutput, width: usize, expected: &str) {
+fn assert_rendered(output: &CliCommandResult, width: usize, expected: &str) {
     let text = render_to_string(output, TerminalStyle { width: Some(width), ..PIPE });
     assert_eq!(text, expected, "\n{text}");
     assert!(text.lines().all(|line| line.len() <= width), "{text}");
@@ -75,7 +75,7 @@ fn assert_rendered(output: &CliOutput, width: usize, expected: &str) {
 #[test]
 fn topology_has_a_row_for_each_node_and_a_column_for_each_shard() {
     assert_rendered(
-        &CliOutput::Topology(cluster_report(&[1, 2, 3], 7)),
+        &CliCommandResult::Topology(cluster_report(&[1, 2, 3], 7)),
         80,
         "\
 healthy: 3/3 nodes, 7/7 shards led, can lose 1 more node
@@ -99,7 +99,7 @@ fn topology_shows_known_state_and_its_age_without_majority() {
     lonely.shards[3].role = Role::Learner;
     let witness = EndpointStatusResult { endpoint: "http://a:1".to_owned(), view: Ok(lonely) };
     assert_rendered(
-        &CliOutput::Topology(ClusterReport::from_endpoint_reports(vec![witness])),
+        &CliCommandResult::Topology(ClusterReport::from_endpoint_reports(vec![witness])),
         80,
         "\
 unavailable: 2/3 nodes, 0/4 shards led; a shard without a leader serves no keys
@@ -117,7 +117,7 @@ unavailable: 2/3 nodes, 0/4 shards led; a shard without a leader serves no keys
 
 #[test]
 fn topology_wraps_at_the_terminal_width() {
-    let output = CliOutput::Topology(cluster_report(&[1, 2], 33));
+    let output = CliCommandResult::Topology(cluster_report(&[1, 2], 33));
     let text = render_to_string(&output, TerminalStyle { width: Some(60), ..PIPE });
     let rows: Vec<_> = text.lines().filter(|line| line.starts_with(" n")).collect();
     assert_eq!(rows.len(), 3 * 3, "33 shards, 11 beside one another\n{text}");
@@ -128,7 +128,7 @@ fn topology_wraps_at_the_terminal_width() {
 
 #[test]
 fn topology_uses_unicode_where_supported() {
-    let output = CliOutput::Topology(cluster_report(&[1, 2], 2));
+    let output = CliCommandResult::Topology(cluster_report(&[1, 2], 2));
     let text = render_to_string(&output, TerminalStyle { unicode: true, colour: true, ..PIPE });
     assert!(text.contains("\u{1b}[1m\u{25cf}\u{1b}[0m") && text.contains('\u{25cb}'), "{text}");
 }
@@ -142,7 +142,8 @@ fn status_shows_notices_and_how_to_undo_them() {
     let witness = EndpointStatusResult { endpoint: "http://a:1".to_owned(), view: Ok(view) };
     let mut report = ClusterReport::from_endpoint_reports(vec![witness]);
     let head = |report: &ClusterReport, width| {
-        let text = render_to_string(&CliOutput::Status(report.clone()), TerminalStyle { width: Some(width), ..PIPE });
+        let text =
+            render_to_string(&CliCommandResult::Status(report.clone()), TerminalStyle { width: Some(width), ..PIPE });
         text.split("\n\n").nth(1).map(str::to_owned).expect("it is between the verdict and the nodes")
     };
     let unexplained = " n2 is drained        undo:   steadfast node undrain 2
@@ -170,13 +171,13 @@ fn status_shows_notices_and_how_to_undo_them() {
     let narrow = head(&report, 80);
     assert!(narrow.lines().all(|line| line.len() <= 80), "{narrow}");
     assert!(narrow.contains("to go\n   follow: steadfast cluster history 41 --wait\n"), "{narrow}");
-    let nodes = render_to_string(&CliOutput::Status(report), PIPE);
+    let nodes = render_to_string(&CliCommandResult::Status(report), PIPE);
     assert!(nodes.contains("drained; ") && nodes.contains("leaving; "), "{nodes}");
 }
 
 #[test]
 fn status_drops_columns_before_it_breaks_lines() {
-    let output = CliOutput::Status(cluster_report(&[1, 2, 3], 7));
+    let output = CliCommandResult::Status(cluster_report(&[1, 2, 3], 7));
     let wide = render_to_string(&output, PIPE);
     let header = wide.lines().find(|line| line.contains("SHARD")).expect("a header");
     let words: Vec<_> = header.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect();
@@ -201,7 +202,7 @@ fn node_table_shows_how_many_shards_each_leads() {
 #[test]
 fn cli_shard_view_shows_what_each_replica_reports_of_itself() {
     let shard = cluster_report(&[1, 2], 2).shards.swap_remove(1);
-    let text = render_to_string(&CliOutput::Shard(shard), PIPE);
+    let text = render_to_string(&CliCommandResult::Shard(shard), PIPE);
     assert!(text.starts_with("shard s1: led by n2, term 5.2, 2/3 voters up\n"), "{text}");
     let row = |node: &str| text.lines().find(|line| line.trim_start().starts_with(node));
     assert!(row("n1").is_some_and(|row| row.contains("follower") && row.ends_with("follows n2")));
@@ -212,7 +213,7 @@ fn cli_shard_view_shows_what_each_replica_reports_of_itself() {
 
 #[test]
 fn cluster_wait_timeout_output_says_what_is_missing() {
-    let waited = |goal, nodes: &[u32]| CliOutput::Waited {
+    let waited = |goal, nodes: &[u32]| CliCommandResult::Waited {
         goal,
         waited: Duration::from_millis(2_345),
         report: cluster_report(nodes, 3),
@@ -233,8 +234,8 @@ fn cluster_wait_timeout_output_says_what_is_missing() {
 
 #[test]
 fn unreachable_cluster_has_its_own_exit_codes() {
-    assert_eq!(CliOutput::Topology(cluster_report(&[], 0)).exit_code(), Exit::Unavailable);
-    let waited = CliOutput::Waited {
+    assert_eq!(CliCommandResult::Topology(cluster_report(&[], 0)).exit_code(), Exit::Unavailable);
+    let waited = CliCommandResult::Waited {
         goal: ClusterWaitGoal::Leader,
         waited: Duration::from_secs(1),
         report: cluster_report(&[], 0),
@@ -284,7 +285,7 @@ fn nodes_view() -> NodesView {
 
 #[test]
 fn node_list_shows_live_dead_and_unknown_nodes() {
-    let output = CliOutput::Nodes(nodes_view());
+    let output = CliCommandResult::Nodes(nodes_view());
     assert_rendered(
         &output,
         200,

@@ -3,12 +3,12 @@ use crate::api::membership::{Already, Blocked, Kind, Operation, Plan, PlannedCha
 use crate::client::membership::Change;
 use crate::output::membership::MembershipCliOutput;
 
-fn render_table(output: &CliOutput) -> String {
+fn render_table(output: &CliCommandResult) -> String {
     String::from_utf8(render_to_bytes(output, OutputFormat::Table, PIPE)).expect("text")
 }
 
-fn planned_output(plan: Plan) -> CliOutput {
-    CliOutput::Membership(MembershipCliOutput::Planned { change: Change::Remove { node: 4 }, plan })
+fn planned_output(plan: Plan) -> CliCommandResult {
+    CliCommandResult::Membership(MembershipCliOutput::Planned { change: Change::Remove { node: 4 }, plan })
 }
 
 fn empty_plan() -> Plan {
@@ -94,14 +94,14 @@ fn cli_describes_a_membership_operation_by_its_state() {
         ),
     ] {
         let operation = sample_operation(kind, state);
-        let output = CliOutput::Membership(MembershipCliOutput::Started { operation, waited });
+        let output = CliCommandResult::Membership(MembershipCliOutput::Started { operation, waited });
         assert_eq!((render_table(&output).as_str(), output.exit_code()), (says, exit));
     }
 }
 
 #[test]
 fn interrupted_membership_wait_prints_how_to_resume() {
-    let waited = |operation| CliOutput::Membership(MembershipCliOutput::Started { operation, waited: true });
+    let waited = |operation| CliCommandResult::Membership(MembershipCliOutput::Started { operation, waited: true });
     let left = waited(sample_operation(Kind::Add, State::Running)).stderr_message().expect("it says how");
     assert_eq!(left, "it continues in the background; `steadfast cluster history 41 --wait` waits for it");
     let waits_for = Some("placement is paused".to_owned());
@@ -114,7 +114,7 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
     let drained = |warnings: &[&str]| {
         let warnings = warnings.iter().map(ToString::to_string).collect();
         let operation = Operation { warnings, ..sample_operation(Kind::Drain, State::Done) };
-        CliOutput::Membership(MembershipCliOutput::Started { operation, waited: true }).stderr_message()
+        CliCommandResult::Membership(MembershipCliOutput::Started { operation, waited: true }).stderr_message()
     };
     let safe = "you can stop it now; `steadfast node undrain 4` returns it to service";
     assert_eq!(drained(&[]).as_deref(), Some(safe));
@@ -125,7 +125,7 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
 #[test]
 fn cli_prints_a_membership_change_already_in_effect_as_success() {
     let already = Already { why: "n4 is already drained".to_owned(), operation: None };
-    let output = CliOutput::Membership(MembershipCliOutput::AlreadyDone(already.clone()));
+    let output = CliCommandResult::Membership(MembershipCliOutput::AlreadyDone(already.clone()));
     assert_eq!((render_table(&output).as_str(), output.exit_code()), ("n4 is already drained\n", Exit::Done));
     assert_eq!(output.stderr_message().as_deref(), Some("nothing was changed"));
     let planned = planned_output(Plan { already: Some(already), ..empty_plan() });
@@ -136,7 +136,7 @@ fn cli_prints_a_membership_change_already_in_effect_as_success() {
 #[test]
 fn membership_history_prints_one_line_per_operation() {
     let operations = vec![sample_operation(Kind::Add, State::Done), sample_operation(Kind::Drain, State::Running)];
-    let output = CliOutput::Membership(MembershipCliOutput::History(operations));
+    let output = CliCommandResult::Membership(MembershipCliOutput::History(operations));
     let text = render_table(&output);
     let lines: Vec<Vec<&str>> =
         text.lines().map(|line| line.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect()).collect();
@@ -144,6 +144,6 @@ fn membership_history_prints_one_line_per_operation() {
     assert_eq!(lines[1], first);
     assert_eq!(lines[2].last(), Some(&"running, 2 left"));
     assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"41 41");
-    let none = CliOutput::Membership(MembershipCliOutput::History(Vec::new()));
+    let none = CliCommandResult::Membership(MembershipCliOutput::History(Vec::new()));
     assert_eq!(render_table(&none), "this cluster has no operations yet\n");
 }

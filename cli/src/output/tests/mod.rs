@@ -32,12 +32,12 @@ fn sample_metadata() -> Facts {
     }
 }
 
-fn read_output(value: &'static [u8], meta: bool) -> CliOutput {
+fn read_output(value: &'static [u8], meta: bool) -> CliCommandResult {
     let found = Found { value: Bytes::from_static(value), etag: "\"7\"".to_owned(), revision: 7, expires_in_ms: None };
-    CliOutput::Read { key: b"k".to_vec(), read: Read { found: Some(found), facts: sample_metadata() }, meta }
+    CliCommandResult::Read { key: b"k".to_vec(), read: Read { found: Some(found), facts: sample_metadata() }, meta }
 }
 
-fn render_to_bytes(output: &CliOutput, format: OutputFormat, style: TerminalStyle) -> Vec<u8> {
+fn render_to_bytes(output: &CliCommandResult, format: OutputFormat, style: TerminalStyle) -> Vec<u8> {
     let mut out = Vec::new();
     output.write(format, style, &mut out).expect("a vector takes all");
     out
@@ -63,7 +63,7 @@ fn terminal_output_escapes_control_characters() {
     let key = Some("\u{e9}\u{7}".to_owned());
     let items = vec![ListItem { key, value: Some("a\nb".into()), ..ListItem::default() }];
     let answer = ListAnswer { items, ..ListAnswer::default() };
-    let listed = |values| CliOutput::Keys(KeyCommandOutput::Listed { answer: answer.clone(), values });
+    let listed = |values| CliCommandResult::Keys(KeyCommandOutput::Listed { answer: answer.clone(), values });
     let shown = render_to_bytes(&listed(false), OutputFormat::Table, TERMINAL);
     assert_eq!(shown, "\u{e9}\\x07\n".as_bytes());
     let table = String::from_utf8(render_to_bytes(&listed(true), OutputFormat::Table, TERMINAL)).expect("text");
@@ -85,7 +85,7 @@ fn cli_raw_output_of_many_keys_is_their_value_bytes() {
     let raw = |results: &[&Item]| {
         let answer = ManyAnswer { results: results.iter().copied().cloned().collect() };
         let keys = vec![b"k".to_vec(); results.len()];
-        let output = CliOutput::Keys(KeyCommandOutput::MultiGet { keys, answer });
+        let output = CliCommandResult::Keys(KeyCommandOutput::MultiGet { keys, answer });
         (render_to_bytes(&output, OutputFormat::Raw, PIPE), output.exit_code())
     };
     assert_eq!(raw(&[&bytes]), (b"\0\xff".to_vec(), Exit::Done));
@@ -97,7 +97,8 @@ fn cli_raw_output_of_many_keys_is_their_value_bytes() {
 fn command_reply_is_printed_part_by_part() {
     let text = |text: &str| Word::Text(text.to_owned());
     let check = |result: Word, pipe: &[u8], terminal: &[u8], raw: &[u8], exit| {
-        let output = CliOutput::Keys(KeyCommandOutput::CommandReply(Commanded { result, facts: sample_metadata() }));
+        let output =
+            CliCommandResult::Keys(KeyCommandOutput::CommandReply(Commanded { result, facts: sample_metadata() }));
         assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), pipe);
         assert_eq!(render_to_bytes(&output, OutputFormat::Table, TERMINAL), terminal);
         assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), raw);
@@ -123,7 +124,7 @@ fn trailing_newline_is_added_only_on_a_terminal() {
 
 #[test]
 fn cli_json_output_keeps_bytes_and_large_numbers() {
-    let json = |output: &CliOutput| -> Value {
+    let json = |output: &CliCommandResult| -> Value {
         serde_json::from_slice(&render_to_bytes(output, OutputFormat::Json, PIPE)).expect("JSON")
     };
     let text = json(&read_output(b"v", false));
@@ -137,7 +138,7 @@ fn cli_json_output_keeps_bytes_and_large_numbers() {
 #[test]
 fn missing_key_prints_nothing_and_exits_with_3() {
     let read = Read { found: None, facts: sample_metadata() };
-    let output = CliOutput::Read { key: b"a\xff".to_vec(), read, meta: false };
+    let output = CliCommandResult::Read { key: b"a\xff".to_vec(), read, meta: false };
     assert!(render_to_bytes(&output, OutputFormat::Table, TERMINAL).is_empty());
     assert!(render_to_bytes(&output, OutputFormat::Raw, TERMINAL).is_empty());
     assert_eq!(output.stderr_message().as_deref(), Some("there is no key a\\xff"));
@@ -148,11 +149,11 @@ fn missing_key_prints_nothing_and_exits_with_3() {
 fn writes_print_the_new_version() {
     let stored =
         Stored { created: true, etag: "\"7\"".to_owned(), revision: 7, expires_in_ms: None, facts: sample_metadata() };
-    let output = CliOutput::Stored { key: b"k".to_vec(), stored };
+    let output = CliCommandResult::Stored { key: b"k".to_vec(), stored };
     assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), b"created, now version \"7\"\n");
     assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"\"7\"");
     let deleted = Deleted { existed: false, revision: 7, facts: sample_metadata() };
-    let output = CliOutput::Deleted { key: b"k".to_vec(), deleted };
+    let output = CliCommandResult::Deleted { key: b"k".to_vec(), deleted };
     assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), b"was not there\n");
     assert_eq!(output.exit_code(), Exit::Done);
 }
@@ -170,7 +171,7 @@ fn cli_get_with_meta_prints_etag_node_leader_and_term() {
 fn incr_prints_the_value_and_json_adds_its_version() {
     let answer = IncrAnswer { value: Exact(i64::MIN), created: true, revision: Exact(7), expires_in_ms: Some(9) };
     let counted = Counted { answer, facts: sample_metadata() };
-    let output = CliOutput::Keys(KeyCommandOutput::Incremented { key: b"k".to_vec(), counted });
+    let output = CliCommandResult::Keys(KeyCommandOutput::Incremented { key: b"k".to_vec(), counted });
     assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), b"-9223372036854775808\n");
     assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"-9223372036854775808");
     let json: Value = serde_json::from_slice(&render_to_bytes(&output, OutputFormat::Json, PIPE)).expect("JSON");

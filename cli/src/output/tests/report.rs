@@ -3,7 +3,7 @@ use crate::api::cluster::{
     Warning,
 };
 use crate::exit::Exit;
-use crate::output::CliOutput;
+use crate::output::CliCommandResult;
 use crate::output::report::{ClusterHealthVerdict, ClusterReport, EndpointStatusResult};
 
 /// The view of `node` in a cluster of three, of which it hears those in `hears`.
@@ -63,7 +63,7 @@ fn report_from_views(views: Vec<Result<ClusterView, &str>>) -> ClusterReport {
 fn assert_verdict(report: &ClusterReport, verdict: ClusterHealthVerdict, headline: &str) {
     assert_eq!(report.verdict, verdict);
     assert_eq!(report.headline(), headline);
-    let exit = CliOutput::Status(report.clone()).exit_code();
+    let exit = CliCommandResult::Status(report.clone()).exit_code();
     let expected = if verdict == ClusterHealthVerdict::Healthy { Exit::Done } else { Exit::Unhealthy };
     assert_eq!(exit, expected);
 }
@@ -121,14 +121,14 @@ fn status_uses_peer_reports_for_unresponsive_nodes() {
         shards: vec![peer_reported_shard(1, leader, 600), peer_reported_shard(7, leader, 600)],
         ..ShardsView::default()
     };
-    let all = ClusterReport::with_peer_reports(witnesses(&[1, 3]), &[told(Some(3))]);
+    let all = ClusterReport::from_status_and_peer_reports(witnesses(&[1, 3]), &[told(Some(3))]);
     let headline = "healthy: 3/3 nodes, 2/2 shards led, can lose 1 more node";
     assert_verdict(&all, ClusterHealthVerdict::Healthy, headline);
     assert_eq!(all.nodes[2].leads, 2);
     assert_eq!((all.shards[0].leader, all.shards[0].term.as_str()), (Some(3), "6.3"));
     assert_eq!(all.shards[0].replicas[&3].role, Role::Leader);
     // A dead node's last report does not count.
-    let alone = ClusterReport::with_peer_reports(witnesses(&[]), &[told(None)]);
+    let alone = ClusterReport::from_status_and_peer_reports(witnesses(&[]), &[told(None)]);
     let headline = "unavailable: 1/3 nodes, 0/2 shards led; a shard without a leader serves no keys";
     assert_verdict(&alone, ClusterHealthVerdict::Unavailable, headline);
     assert_eq!(alone.shards[0].replicas.len(), 1);

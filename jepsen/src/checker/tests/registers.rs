@@ -8,8 +8,8 @@ use rand::{RngExt, SeedableRng};
 use todc_utils::linearizability::history::Action;
 use todc_utils::{History, Specification, WGLChecker};
 
-use crate::checker::linearizable::{Linearizability, check_key, drop_unobserved_writes, minimise_violation};
-use crate::checker::op::{RegisterOp, RegisterStep};
+use crate::checker::linearizable::{Linearizability, check_key, drop_unseen_indefinite_writes, minimise_violation};
+use crate::checker::op::{RegisterOp, RegisterOpEffect};
 use crate::checker::solvers::{
     LinearizationSearchBudget, LinearizationSearchResult, WitnessOrderError, ZoneLinearizabilityResult, check_by_zones,
     search_linearization, verify_claimed_order,
@@ -34,13 +34,13 @@ fn test_seed() -> u64 {
 }
 
 /// An operation of a register alone: `end` 0 for one that is open.
-fn register_op(op_index: usize, call: u64, end: u64, step: RegisterStep) -> RegisterOp {
+fn register_op(op_index: usize, call: u64, end: u64, step: RegisterOpEffect) -> RegisterOp {
     let end = if end == 0 { u64::MAX } else { end };
     RegisterOp { op_index, call, end, step, revision: None, applied: None, log_time_ms: None }
 }
 
 fn is_linearizable_brute_force(ops: &[RegisterOp]) -> bool {
-    let wanted: u32 = ops.iter().enumerate().filter(|(_, op)| !op.is_open()).map(|(i, _)| 1 << i).sum();
+    let wanted: u32 = ops.iter().enumerate().filter(|(_, op)| !op.has_unknown_outcome()).map(|(i, _)| 1 << i).sum();
     can_extend_order(ops, 0, wanted, None)
 }
 
@@ -60,7 +60,7 @@ struct TodcRegisterSpec;
 
 /// A step, and whether it is indeterminate.
 #[derive(Clone, Copy, Debug)]
-struct TodcRegisterStep(RegisterStep, bool);
+struct TodcRegisterStep(RegisterOpEffect, bool);
 
 impl Specification for TodcRegisterSpec {
     type State = Option<u64>;
@@ -83,11 +83,11 @@ fn is_linearizable_by_todc(ops: &[RegisterOp]) -> bool {
     let mut events: Vec<(u64, usize, bool)> = Vec::new();
     for (i, op) in ops.iter().enumerate() {
         events.push((op.call, i, true));
-        events.push((if op.is_open() { u64::MAX - i as u64 } else { op.end }, i, false));
+        events.push((if op.has_unknown_outcome() { u64::MAX - i as u64 } else { op.end }, i, false));
     }
     events.sort_unstable();
     let actions = events.into_iter().map(|(_, i, is_call)| {
-        let told = TodcRegisterStep(ops[i].step, ops[i].is_open());
+        let told = TodcRegisterStep(ops[i].step, ops[i].has_unknown_outcome());
         (i, if is_call { Action::Call(told) } else { Action::Response(told) })
     });
     let actions: Vec<_> = actions.collect();
@@ -124,15 +124,15 @@ impl SimulatedRegister {
     fn apply_op(&mut self, op: RegisterOp) -> Option<RegisterOp> {
         self.log_time_ms += 1;
         let value = self.state.map(|(value, _)| value);
-        let step = if let RegisterStep::Read(_) = op.step { RegisterStep::Read(value) } else { op.step };
+        let step = if let RegisterOpEffect::Read(_) = op.step { RegisterOpEffect::Read(value) } else { op.step };
         let next = step.apply(value)?;
-        let nothing = matches!(step, RegisterStep::Read(_)) || (step == RegisterStep::Delete && next == value);
+        let nothing = matches!(step, RegisterOpEffect::Read(_)) || (step == RegisterOpEffect::Delete && next == value);
         let mutates = !nothing;
         self.count += u64::from(mutates);
         if mutates {
             self.state = next.map(|value| (value, self.count));
         }
-        let revision = if step == RegisterStep::Delete {
+        let revision = if step == RegisterOpEffect::Delete {
             mutates.then_some(self.count)
         } else {
             self.state.map(|(_, revision)| revision)
@@ -177,18 +177,23 @@ fn simulate_clients(plan: RegisterSimulationPlan, random: &mut StdRng) -> Vec<Re
             }
         };
     }
-    ops.retain(|op| !(op.is_open() && matches!(op.step, RegisterStep::Read(_))));
+    ops.retain(|op| !(op.has_unknown_outcome() && matches!(op.step, RegisterOpEffect::Read(_))));
     ops.sort_unstable_by_key(|op| op.call);
     ops
 }
 
-fn random_step(plan: RegisterSimulationPlan, now: Option<u64>, value: &mut u64, random: &mut StdRng) -> RegisterStep {
+fn random_step(
+    plan: RegisterSimulationPlan,
+    now: Option<u64>,
+    value: &mut u64,
+    random: &mut StdRng,
+) -> RegisterOpEffect {
     *value += 1;
     match random.random_range(0..if plan.mixed { 10 } else { 6 }) {
-        0..3 => RegisterStep::Read(None),
-        3..6 => RegisterStep::Write(*value),
-        6..9 => RegisterStep::Cas(now, *value),
-        _ => RegisterStep::Delete,
+        0..3 => RegisterOpEffect::Read(None),
+        3..6 => RegisterOpEffect::Write(*value),
+        6..9 => RegisterOpEffect::Cas(now, *value),
+        _ => RegisterOpEffect::Delete,
     }
 }
 
@@ -203,7 +208,7 @@ fn linearizable_histories_are_never_reported_invalid() {
             open_one_in: random.random_range(10..100),
         };
         let mut ops = simulate_clients(plan, &mut random);
-        drop_unobserved_writes(&mut ops);
+        drop_unseen_indefinite_writes(&mut ops);
         assert_eq!(verify_claimed_order(&ops), Ok(()), "{plan:?} {ops:#?}");
         assert!(!matches!(check_by_zones(&ops), ZoneLinearizabilityResult::Illegal(_)), "{plan:?} {ops:#?}");
         let brief = LinearizationSearchBudget { time: Duration::from_millis(200), ..AMPLE };
@@ -216,7 +221,7 @@ fn linearizable_histories_are_never_reported_invalid() {
 }
 
 #[track_caller]
-fn assert_linearizability(expected: bool, steps: &[(u64, u64, RegisterStep)]) {
+fn assert_linearizability(expected: bool, steps: &[(u64, u64, RegisterOpEffect)]) {
     let mut ops: Vec<RegisterOp> = Vec::new();
     for (i, &(call, end, step)) in steps.iter().enumerate() {
         ops.push(register_op(i, call, end, step));
@@ -225,7 +230,7 @@ fn assert_linearizability(expected: bool, steps: &[(u64, u64, RegisterStep)]) {
     assert_eq!(is_linearizable_by_todc(&ops), expected, "todc-utils");
     let found = if expected { LinearizationSearchResult::Linearizable } else { LinearizationSearchResult::Illegal };
     assert_eq!(search_linearization(&ops, AMPLE), found, "search");
-    drop_unobserved_writes(&mut ops);
+    drop_unseen_indefinite_writes(&mut ops);
     match check_by_zones(&ops) {
         ZoneLinearizabilityResult::NotApplicable => {}
         said @ (ZoneLinearizabilityResult::Linearizable | ZoneLinearizabilityResult::Illegal(_)) => {
@@ -238,7 +243,7 @@ fn assert_linearizability(expected: bool, steps: &[(u64, u64, RegisterStep)]) {
 
 #[test]
 fn solvers_decide_read_write_histories() {
-    use RegisterStep::{Read, Write};
+    use RegisterOpEffect::{Read, Write};
     assert_linearizability(true, &[(1, 2, Write(1)), (3, 4, Read(Some(1)))]);
     assert_linearizability(true, &[(1, 4, Write(1)), (2, 3, Read(None))]);
     assert_linearizability(true, &[(1, 4, Write(1)), (2, 3, Read(Some(1)))]);
@@ -256,7 +261,7 @@ fn solvers_decide_read_write_histories() {
 
 #[test]
 fn checker_lets_open_operations_take_effect_late_or_never() {
-    use RegisterStep::{Cas, Delete, Read, Write};
+    use RegisterOpEffect::{Cas, Delete, Read, Write};
     assert_linearizability(true, &[(1, 0, Write(1)), (2, 3, Read(None)), (4, 5, Read(Some(1)))]);
     assert_linearizability(true, &[(1, 0, Write(1)), (2, 3, Read(None))]);
     assert_linearizability(false, &[(1, 0, Write(1)), (2, 3, Read(Some(1))), (4, 5, Read(None))]);
@@ -268,7 +273,7 @@ fn checker_lets_open_operations_take_effect_late_or_never() {
 
 #[test]
 fn solvers_decide_cas_and_delete_histories() {
-    use RegisterStep::{Cas, Delete, Read, Refused, Write};
+    use RegisterOpEffect::{Cas, Delete, Read, Refused, Write};
     assert_linearizability(true, &[(1, 2, Cas(None, 1)), (3, 4, Cas(Some(1), 2)), (5, 6, Read(Some(2)))]);
     assert_linearizability(false, &[(1, 2, Cas(None, 1)), (3, 4, Cas(None, 2))]);
     assert_linearizability(false, &[(1, 2, Write(1)), (3, 6, Cas(Some(1), 2)), (4, 5, Cas(Some(1), 3))]);
@@ -280,7 +285,7 @@ fn solvers_decide_cas_and_delete_histories() {
 }
 
 /// An acknowledged operation with the versions that its response reports.
-fn op_with_versions(place: usize, call: u64, step: RegisterStep, revision: u64, applied: u64) -> RegisterOp {
+fn op_with_versions(place: usize, call: u64, step: RegisterOpEffect, revision: u64, applied: u64) -> RegisterOp {
     let (revision, applied) = ((revision != 0).then_some(revision), Some(applied));
     RegisterOp {
         revision,
@@ -292,7 +297,7 @@ fn op_with_versions(place: usize, call: u64, step: RegisterStep, revision: u64, 
 
 #[test]
 fn claimed_linearization_is_verified_or_rejected_with_a_reason() {
-    use RegisterStep::{Cas, Delete, Read, Write};
+    use RegisterOpEffect::{Cas, Delete, Read, Write};
     let good = [
         op_with_versions(0, 1, Write(1), 5, 5),
         op_with_versions(1, 3, Read(Some(1)), 5, 7),
@@ -320,7 +325,7 @@ fn claimed_linearization_is_verified_or_rejected_with_a_reason() {
 
 #[test]
 fn claimed_linearization_uses_indeterminate_deletes_where_needed() {
-    use RegisterStep::{Delete, Read, Write};
+    use RegisterOpEffect::{Delete, Read, Write};
     let absent = op_with_versions(2, 7, Read(None), 0, 6);
     let early = register_op(3, 2, 0, Delete);
     let late = register_op(4, 9, 0, Delete);
@@ -349,8 +354,8 @@ fn corrupt_history(ops: &mut Vec<RegisterOp>, random: &mut StdRng) {
             let any = random.random_range(0..=values.len());
             let seen = values.get(any).copied();
             match &mut ops[i].step {
-                RegisterStep::Read(old) | RegisterStep::Cas(old, _) => *old = seen,
-                RegisterStep::Write(_) | RegisterStep::Delete | RegisterStep::Refused(_) => {}
+                RegisterOpEffect::Read(old) | RegisterOpEffect::Cas(old, _) => *old = seen,
+                RegisterOpEffect::Write(_) | RegisterOpEffect::Delete | RegisterOpEffect::Refused(_) => {}
             }
         }
         // Its order with whoever overlapped it is swapped, or it ends early.
@@ -378,7 +383,7 @@ fn assert_solvers_agree(ops: &[RegisterOp], tally: &mut SolverAgreementCounts) {
     let found = if truth { LinearizationSearchResult::Linearizable } else { LinearizationSearchResult::Illegal };
     assert_eq!(search_linearization(ops, AMPLE), found, "search: {ops:#?}");
     let mut seen = ops.to_vec();
-    drop_unobserved_writes(&mut seen);
+    drop_unseen_indefinite_writes(&mut seen);
     assert_eq!(is_linearizable_brute_force(&seen), truth, "without unseen writes: {ops:#?}");
     match check_by_zones(&seen) {
         ZoneLinearizabilityResult::NotApplicable => {}
@@ -407,7 +412,7 @@ fn assert_minimal_violation(ops: &[RegisterOp]) {
     assert!(part.minimal && !is_linearizable_brute_force(&part.ops), "{ops:#?} {part:#?}");
     // A write may be there only because without it a deletion would have to be: of a part alone
     // that cannot be told.
-    if ops.iter().all(|op| op.step != RegisterStep::Delete) {
+    if ops.iter().all(|op| op.step != RegisterOpEffect::Delete) {
         let again = minimise_violation(&part.ops, &[], AMPLE).expect("it is wrong still");
         assert_eq!(again.ops, part.ops);
     }
@@ -445,7 +450,7 @@ fn minimiser_subsets_of_a_valid_history_stay_valid() {
     for _ in 0..test_rounds(20_000) {
         let plan = RegisterSimulationPlan { ops: 8, processes: 4, mixed: true, open_one_in: 5 };
         let mut ops = simulate_clients(plan, &mut random);
-        drop_unobserved_writes(&mut ops);
+        drop_unseen_indefinite_writes(&mut ops);
         // It finds a part that is wrong only if the whole is.
         let hint = if ops.is_empty() { 0 } else { random.random_range(0..ops.len()) };
         assert!(minimise_violation(&ops, &[hint], AMPLE).is_none(), "{ops:#?}");
@@ -482,9 +487,9 @@ fn parse_known_histories(text: &str) -> Vec<HistoryWithKnownVerdict<'_>> {
         match words[1] {
             "invoke" => {
                 let step = match words[2] {
-                    "read" => RegisterStep::Read(None),
-                    "write" => RegisterStep::Write(number(3).expect("what is written")),
-                    _ => RegisterStep::Cas(number(3), number(4).expect("what is written")),
+                    "read" => RegisterOpEffect::Read(None),
+                    "write" => RegisterOpEffect::Write(number(3).expect("what is written")),
+                    _ => RegisterOpEffect::Cas(number(3), number(4).expect("what is written")),
                 };
                 waiting.insert(words[0], ops.len());
                 ops.push(register_op(ops.len(), at, 0, step));
@@ -492,18 +497,18 @@ fn parse_known_histories(text: &str) -> Vec<HistoryWithKnownVerdict<'_>> {
             kind => {
                 let op = &mut ops[waiting.remove(words[0]).expect("it was invoked")];
                 match (kind, op.step) {
-                    ("ok", RegisterStep::Read(_)) => op.step = RegisterStep::Read(number(3)),
-                    ("fail", RegisterStep::Cas(old, _)) => op.step = RegisterStep::Refused(old),
+                    ("ok", RegisterOpEffect::Read(_)) => op.step = RegisterOpEffect::Read(number(3)),
+                    ("fail", RegisterOpEffect::Cas(old, _)) => op.step = RegisterOpEffect::Refused(old),
                     _ => {}
                 }
                 // A read that failed stays open, and is dropped below.
-                let failed_read = kind == "fail" && matches!(op.step, RegisterStep::Read(_));
+                let failed_read = kind == "fail" && matches!(op.step, RegisterOpEffect::Read(_));
                 op.end = if kind == "info" || failed_read { u64::MAX } else { at };
             }
         }
     }
     for history in &mut histories {
-        history.ops.retain(|op| !(op.is_open() && matches!(op.step, RegisterStep::Read(_))));
+        history.ops.retain(|op| !(op.has_unknown_outcome() && matches!(op.step, RegisterOpEffect::Read(_))));
     }
     histories
 }
@@ -527,7 +532,8 @@ fn search_matches_known_verdicts_on_etcd_histories() {
 fn todc_matches_known_verdicts_on_etcd_histories() {
     let text = load_etcd_histories();
     // It takes long where many operations are open.
-    let quick = |known: &HistoryWithKnownVerdict<'_>| known.ops.iter().filter(|op| op.is_open()).count() < 11;
+    let quick =
+        |known: &HistoryWithKnownVerdict<'_>| known.ops.iter().filter(|op| op.has_unknown_outcome()).count() < 11;
     let histories: Vec<HistoryWithKnownVerdict<'_>> = parse_known_histories(&text).into_iter().filter(quick).collect();
     assert!(10 < histories.len());
     for HistoryWithKnownVerdict { name, is_linearizable, ops } in histories {
@@ -540,10 +546,10 @@ fn linearizability_search_gives_up_when_its_budget_is_exhausted() {
     // Many open compare-and-swaps that may be next at any time, and a read that none explains.
     let mut ops: Vec<RegisterOp> = Vec::new();
     for i in 0..40 {
-        ops.push(register_op(i, i as u64, 0, RegisterStep::Write(i as u64)));
-        ops.push(register_op(i, 1_000 + i as u64, 0, RegisterStep::Cas(Some(i as u64), 100 + i as u64)));
+        ops.push(register_op(i, i as u64, 0, RegisterOpEffect::Write(i as u64)));
+        ops.push(register_op(i, 1_000 + i as u64, 0, RegisterOpEffect::Cas(Some(i as u64), 100 + i as u64)));
     }
-    ops.push(register_op(80, 2_000, 2_001, RegisterStep::Read(Some(7_777))));
+    ops.push(register_op(80, 2_000, 2_001, RegisterOpEffect::Read(Some(7_777))));
     let poor = LinearizationSearchBudget { memory_bytes: 1 << 10, ..AMPLE };
     assert!(matches!(search_linearization(&ops, poor), LinearizationSearchResult::GaveUp(_)));
     let brief = LinearizationSearchBudget { time: Duration::from_millis(50), ..AMPLE };

@@ -20,7 +20,7 @@ use steadfast_codec::types::{ClusterId, NodeId, ShardId};
 
 use super::{BootstrapLockGuard, ClusterBootstrapper};
 use crate::cluster::membership::BootstrapUnclaimError;
-use crate::node::directory::identity::DirectoryClaimError;
+use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::ReplicaAssignment;
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
@@ -28,7 +28,7 @@ use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 impl ClusterBootstrapper {
     pub(crate) async fn handle_claim(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
         let claim = BootstrapClaim::decode(body)?;
-        self.check_not_failed()?;
+        self.check_node_has_no_fatal_error()?;
         let listed = claim.nodes.iter().find(|(node, _)| *node == claim.node);
         if listed.is_none_or(|(_, address)| *address != self.ctx.config.peer_advertise) {
             return Ok(BootstrapClaimResponse::Refused(format!(
@@ -38,25 +38,32 @@ impl ClusterBootstrapper {
         }
         match self.ctx.directory.accept_claim(claim.clone()).await {
             Ok(_) => {}
-            Err(DirectoryClaimError::AlreadyClaimed { node, cluster }) if cluster == claim.cluster => {
+            Err(BootstrapClaimError::AlreadyClaimed { node, cluster }) if cluster == claim.cluster => {
                 return Ok(BootstrapClaimResponse::Refused(already_member_message(node, cluster)));
             }
-            Err(DirectoryClaimError::AlreadyClaimed { node, cluster }) => {
+            Err(BootstrapClaimError::AlreadyClaimed { node, cluster }) => {
                 return Ok(BootstrapClaimResponse::InOtherCluster(already_member_message(node, cluster)));
             }
-            Err(error @ DirectoryClaimError::DiskFull(_)) => return Err(retry_later_refusal(error.to_string())),
-            Err(error @ DirectoryClaimError::Io(_)) => {
-                self.ctx.tasks.fail(error.to_string());
+            Err(error @ BootstrapClaimError::DiskFull(_)) => return Err(retry_later_refusal(error.to_string())),
+            Err(error @ BootstrapClaimError::Io(_)) => {
+                self.ctx.tasks.signal_fatal_node_error(error.to_string());
                 return Err(retry_later_refusal(error.to_string()));
             }
         }
         // The claim is held from here on, whatever becomes of the rest.
-        self.membership.join_cluster().await.map(|()| BootstrapClaimResponse::Done).map_err(retry_later_refusal)
+        self.membership
+            .connect_and_open_meta_replica()
+            .await
+            .map(|()| BootstrapClaimResponse::Done)
+            .map_err(retry_later_refusal)
     }
 
-    pub(crate) async fn handle_release(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
+    pub(crate) async fn handle_unclaim_request(
+        &self,
+        body: Bytes,
+    ) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
         let BootstrapUnclaimRequest { cluster } = BootstrapUnclaimRequest::decode(body)?;
-        self.check_not_failed()?;
+        self.check_node_has_no_fatal_error()?;
         match self.ctx.directory.member() {
             None => return Ok(BootstrapClaimResponse::Done),
             Some(member) if member.cluster != cluster => {
@@ -75,7 +82,10 @@ impl ClusterBootstrapper {
         }
     }
 
-    pub(crate) async fn handle_initialize(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
+    pub(crate) async fn handle_init_meta_shard(
+        &self,
+        body: Bytes,
+    ) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
         let BootstrapUnclaimRequest { cluster } = BootstrapUnclaimRequest::decode(body)?;
         match self.ctx.directory.member() {
             Some(member) if member.cluster == cluster => Ok(self.initialize_meta_shard().await),
@@ -101,15 +111,15 @@ impl ClusterBootstrapper {
         turn: BootstrapLockGuard,
     ) -> Result<(), BootstrapUnclaimError> {
         let membership = Arc::clone(&self.membership);
-        let released = self.ctx.run_to_completion(async move {
+        let released = self.ctx.run_uncancellable(async move {
             let _turn = turn;
-            membership.release_claim(cluster).await
+            membership.undo_bootstrap_claim(cluster).await
         });
         released.await.unwrap_or_else(|| Err(BootstrapUnclaimError::Unknown("this node is stopping".into())))
     }
 
     /// Refuses after a fatal error: the disk may not hold what the node believes.
-    pub(super) fn check_not_failed(&self) -> Result<(), PeerRequestRefusal> {
+    pub(super) fn check_node_has_no_fatal_error(&self) -> Result<(), PeerRequestRefusal> {
         match &*self.ctx.tasks.watch_failure().borrow() {
             None => Ok(()),
             Some(why) => Err(retry_later_refusal(format!("this node must stop: {why}"))),

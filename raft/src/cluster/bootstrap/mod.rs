@@ -20,16 +20,16 @@ use std::sync::Arc;
 use rand::RngExt;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, SlotMapEpoch};
-use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use steadfast_state::entry::meta::{self, GroupCreationPhase, MetaCommand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use super::membership::MembershipManager;
+use super::membership::LocalMembershipReconciler;
 use super::placement;
 use crate::node::api::{BootstrapError, BootstrapRequest, BootstrapResponse};
 use crate::node::context::{NodeContext, RoutingTable};
-use crate::node::directory::identity::DirectoryClaimError;
+use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::LocalReplicas;
 use crate::routing::RequestRouter;
 use crate::sys::net::PeerAddress;
@@ -44,7 +44,7 @@ pub(crate) struct ClusterBootstrapper {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     router: Arc<RequestRouter>,
-    membership: Arc<MembershipManager>,
+    membership: Arc<LocalMembershipReconciler>,
     lock: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -56,7 +56,7 @@ impl ClusterBootstrapper {
         ctx: Arc<NodeContext>,
         replicas: Arc<LocalReplicas>,
         router: Arc<RequestRouter>,
-        membership: Arc<MembershipManager>,
+        membership: Arc<LocalMembershipReconciler>,
     ) -> Self {
         Self { ctx, replicas, router, membership, lock: Arc::default() }
     }
@@ -70,18 +70,19 @@ impl ClusterBootstrapper {
         let replicas = initial_replica_count(&request)?;
         let node = self.own_id_in_list(&nodes)?;
         let turn = self.lock_with_deadline(deadline).await?;
-        self.check_not_failed().map_err(|refused| BootstrapError::Unavailable(refused.text))?;
+        self.check_node_has_no_fatal_error().map_err(|refused| BootstrapError::Unavailable(refused.text))?;
         let shards = request.shards;
         let cluster = ClusterId(runtime::task_rng().random());
         let asked = BootstrapClaim { cluster, node, nodes, shards, replicas };
         let claim = match self.ctx.directory.current_claim() {
             Some(held) => check_same_claim(held, asked)?,
-            None => self.take_initial_claim(asked, deadline).await?,
+            None => self.check_peers_then_claim_self(asked, deadline).await?,
         };
         // Once there is a map all nodes are claimed, so one that is down or replaced is no
         // obstacle.
-        let created = !self.ctx.routing_table().is_known() && self.create_cluster(&claim, turn, deadline).await?;
-        self.wait_until_active(deadline).await.map_err(|why| incomplete_bootstrap_error(&claim, &why))?;
+        let created =
+            !self.ctx.routing_table().has_cluster_map() && self.create_cluster(&claim, turn, deadline).await?;
+        self.wait_until_all_shards_created(deadline).await.map_err(|why| incomplete_bootstrap_error(&claim, &why))?;
         Ok(BootstrapResponse { cluster: claim.cluster, created })
     }
 
@@ -98,13 +99,13 @@ impl ClusterBootstrapper {
     }
 
     /// Claims this node for a new cluster, once all others are known to be there and free.
-    async fn take_initial_claim(
+    async fn check_peers_then_claim_self(
         &self,
         claim: BootstrapClaim,
         deadline: Instant,
     ) -> Result<BootstrapClaim, BootstrapError> {
         let free = tokio::time::timeout_at(deadline, async {
-            if let Some(why) = self.membership.check_advertised_address().await {
+            if let Some(why) = self.membership.advertised_address_conflict().await {
                 return Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
             }
             self.check_nodes_unclaimed(&claim).await
@@ -133,8 +134,8 @@ impl ClusterBootstrapper {
                 )));
             }
         }
-        self.membership.join_cluster().await.map_err(BootstrapError::Unavailable)?;
-        self.request_initialize(claim).await?;
+        self.membership.connect_and_open_meta_replica().await.map_err(BootstrapError::Unavailable)?;
+        self.ask_first_node_to_init_meta(claim).await?;
         self.write_first_map(claim, deadline).await.map_err(|why| incomplete_bootstrap_error(claim, &why))
     }
 
@@ -176,12 +177,12 @@ impl ClusterBootstrapper {
         }
         match self.ctx.directory.accept_claim(claim.clone()).await {
             Ok(_) => Ok(claim),
-            Err(error @ DirectoryClaimError::AlreadyClaimed { .. }) => {
+            Err(error @ BootstrapClaimError::AlreadyClaimed { .. }) => {
                 Err(BootstrapError::Conflict(format!("{error}; nothing was changed")))
             }
-            Err(error @ DirectoryClaimError::DiskFull(_)) => Err(BootstrapError::NotBegun(error.to_string())),
-            Err(error @ DirectoryClaimError::Io(_)) => {
-                self.ctx.tasks.fail(error.to_string());
+            Err(error @ BootstrapClaimError::DiskFull(_)) => Err(BootstrapError::NotBegun(error.to_string())),
+            Err(error @ BootstrapClaimError::Io(_)) => {
+                self.ctx.tasks.signal_fatal_node_error(error.to_string());
                 Err(BootstrapError::Unavailable(error.to_string()))
             }
         }
@@ -235,7 +236,7 @@ impl ClusterBootstrapper {
         ))
     }
 
-    async fn request_initialize(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
+    async fn ask_first_node_to_init_meta(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
         let (first, address) = &claim.nodes[0];
         let verdict = if *first == claim.node {
             self.initialize_meta_shard().await
@@ -266,7 +267,7 @@ impl ClusterBootstrapper {
             }
             let announced = self.ctx.transport().peer(*node).and_then(|peer| peer.announcement());
             let http = announced.map(|announced| announced.http).unwrap_or_default();
-            (*node, NodeAddresses { peer: listed.0.clone(), http })
+            (*node, PeerAndHttpAddresses { peer: listed.0.clone(), http })
         };
         let first = meta::InitialClusterMap {
             cluster: claim.cluster,
@@ -278,9 +279,9 @@ impl ClusterBootstrapper {
     }
 
     /// Waits until every shard is active. The error names those that are not.
-    async fn wait_until_active(&self, deadline: Instant) -> Result<(), String> {
+    async fn wait_until_all_shards_created(&self, deadline: Instant) -> Result<(), String> {
         let mut tables = self.ctx.watch_routing_table();
-        let active = tables.wait_for(|table| table.is_known() && shards_being_created(table).is_empty());
+        let active = tables.wait_for(|table| table.has_cluster_map() && shards_being_created(table).is_empty());
         if tokio::time::timeout_at(deadline, active).await.is_ok() {
             return Ok(());
         }

@@ -11,11 +11,11 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
-use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
+use steadfast_state::entry::membership::{MembershipRequest, PeerAndHttpAddresses};
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, timeout_at};
 
-use super::MembershipManager;
+use super::LocalMembershipReconciler;
 use super::progress::MembershipOperationProgress;
 use super::upgrade::check_release;
 use crate::cluster::placement::plan::{self, PlacementPlan};
@@ -24,7 +24,7 @@ use crate::node::context::RoutingTable;
 use crate::node::format_node_ids;
 use crate::sys::net::PeerAddress;
 use crate::transport::hello::HandshakeInfo;
-use crate::transport::{CLIENT_PORT_MESSAGE, NonMemberRequestError};
+use crate::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChangeRequest {
@@ -113,8 +113,8 @@ pub struct RedundantMembershipChange {
     pub operation: Option<MembershipOperationProgress>,
 }
 
-impl MembershipManager {
-    fn already_done_error(&self, table: &RoutingTable, found: DuplicateChangeMatch) -> MembershipChangeError {
+impl LocalMembershipReconciler {
+    fn already_done_error(&self, table: &RoutingTable, found: RedundantChangeReason) -> MembershipChangeError {
         let operation = found.operation.and_then(|it| self.operation_progress(table.cluster_map(), it));
         let (at, why) = (table.version(), found.why);
         MembershipChangeError::AlreadyDone(Box::new(RedundantMembershipChange { at, why, operation }))
@@ -142,7 +142,7 @@ impl MembershipManager {
         if let Some(found) = find_duplicate_request(table.cluster_map(), asked) {
             return Err(self.already_done_error(&table, found));
         }
-        let request = self.to_map_request(&table, asked, deadline).await?;
+        let request = self.validate_and_resolve_request(&table, asked, deadline).await?;
         let plan = plan::plan_request(table.cluster_map(), &request, &self.monitor.placement_observations());
         let plan =
             plan.ok_or_else(|| MembershipChangeError::Conflict(why_not_allowed(table.cluster_map(), &request)))?;
@@ -150,7 +150,7 @@ impl MembershipManager {
     }
 
     /// Validates an operator's request and translates it for the map.
-    async fn to_map_request(
+    async fn validate_and_resolve_request(
         &self,
         table: &RoutingTable,
         asked: &MembershipChangeRequest,
@@ -186,15 +186,15 @@ impl MembershipManager {
         asked: &MembershipChangeRequest,
         peer: &PeerAddress,
         deadline: Instant,
-    ) -> Result<(NodeAddresses, String), MembershipChangeError> {
+    ) -> Result<(PeerAndHttpAddresses, String), MembershipChangeError> {
         let map = table.cluster_map();
         let timeout = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
         let met = match timeout_at(timeout, self.ctx.transport().fetch_node_info(peer)).await {
             Ok(Ok(met)) => met,
-            Ok(Err(NonMemberRequestError::ClientPort { address })) => {
+            Ok(Err(RequestToNonMemberError::ClientPort { address })) => {
                 return Err(MembershipChangeError::ClientPort(address));
             }
-            Ok(Err(error @ NonMemberRequestError::HandshakeRejected { .. })) => {
+            Ok(Err(error @ RequestToNonMemberError::HandshakeRejected { .. })) => {
                 return Err(MembershipChangeError::Conflict(error.to_string()));
             }
             Ok(Err(error)) => {
@@ -207,7 +207,7 @@ impl MembershipManager {
             }
         };
         let member = met.member.filter(|member| member.cluster == map.cluster());
-        if let Some(found) = member.and_then(|it| find_existing_member(map, asked, it.node)) {
+        if let Some(found) = member.and_then(|it| duplicate_if_already_member(map, asked, it.node)) {
             return Err(self.already_done_error(table, found));
         }
         if limits::NODES_MAX <= map.nodes().len() {
@@ -218,11 +218,11 @@ impl MembershipManager {
         if let Some(why) = why_cannot_join(map, &met, peer, replaced) {
             return Err(MembershipChangeError::Conflict(why));
         }
-        Ok((NodeAddresses { peer: met.peer.0, http: met.http }, met.zone))
+        Ok((PeerAndHttpAddresses { peer: met.peer.0, http: met.http }, met.zone))
     }
 }
 
-pub(crate) fn map_request_error(error: &RequestError) -> MembershipChangeError {
+pub(crate) fn to_membership_change_error(error: &RequestError) -> MembershipChangeError {
     match error {
         RequestError::NotApplied(_) | RequestError::Redirect(_) => {
             MembershipChangeError::Unavailable(error.to_string())
@@ -257,13 +257,13 @@ fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
 
 /// Why a request is redundant, and the operation that made it so, if the map still has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct DuplicateChangeMatch {
+struct RedundantChangeReason {
     why: String,
     operation: Option<MembershipOperationId>,
 }
 
 /// Detects from the map alone that a request is already done or under way.
-fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> Option<DuplicateChangeMatch> {
+fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> Option<RedundantChangeReason> {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     let earlier = latest_matching_operation(map, asked);
     let why = match asked {
@@ -276,7 +276,7 @@ fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> 
                 Some(old) => format!("{node} at {peer} is already replacing {old}"),
                 None => format!("{node} at {peer} is already joining"),
             };
-            return Some(DuplicateChangeMatch { why, operation: operation_that_added(map, node) });
+            return Some(RedundantChangeReason { why, operation: operation_that_added(map, node) });
         }
         MembershipChangeRequest::Replace { node, peer } => {
             let (_, record) = earlier?;
@@ -311,19 +311,19 @@ fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> 
         | MembershipChangeRequest::Pause
         | MembershipChangeRequest::Resume => return None,
     };
-    Some(DuplicateChangeMatch { why, operation: earlier.map(|(operation, _)| operation) })
+    Some(RedundantChangeReason { why, operation: earlier.map(|(operation, _)| operation) })
 }
 
 /// Detects that the node to be added is already a member.
-fn find_existing_member(
+fn duplicate_if_already_member(
     map: &ClusterMap,
     asked: &MembershipChangeRequest,
     member: NodeId,
-) -> Option<DuplicateChangeMatch> {
+) -> Option<RedundantChangeReason> {
     let MembershipChangeRequest::Add { peer } = asked else { return None };
     let phase = map.nodes().get(&member)?.phase;
     let stays = !matches!(phase, NodePhase::Leaving { .. });
-    stays.then(|| DuplicateChangeMatch {
+    stays.then(|| RedundantChangeReason {
         why: format!("{peer} is already {member} of this cluster"),
         operation: operation_that_added(map, member),
     })

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, SlotMapEpoch};
-use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::MembershipManager;
+use super::LocalMembershipReconciler;
 use crate::cluster::placement::policy;
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
@@ -33,18 +33,18 @@ use crate::transport::frame::PeerRequestKind;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the controller whenever the local replica leads the meta shard.
-pub(super) async fn run_membership_controller(membership: Arc<MembershipManager>, meta: Shard) {
+pub(super) async fn run_membership_controller(membership: Arc<LocalMembershipReconciler>, meta: Shard) {
     loop {
         let before = meta.leadership();
         if before.leader == Some(meta.replica_id()) {
             let (term, since) = (before.term, Instant::now());
-            let leader = MembershipController { membership: &membership, meta: &meta, term, since };
+            let leader = MetaLeaderMembershipDriver { membership: &membership, meta: &meta, term, since };
             // The first to notice the end of the term ends all, so that none runs on alone.
             tokio::select! {
                 biased;
                 () = leader.admit_joining_nodes() => {}
-                () = leader.make_next_decision() => {}
-                () = leader.raise_cluster_release() => {}
+                () = leader.run_decision_loop() => {}
+                () = leader.run_cluster_version_bump_loop() => {}
             }
         }
         if meta.leadership() == before {
@@ -54,21 +54,21 @@ pub(super) async fn run_membership_controller(membership: Arc<MembershipManager>
 }
 
 /// One term as leader of the meta shard.
-struct MembershipController<'a> {
-    membership: &'a MembershipManager,
+struct MetaLeaderMembershipDriver<'a> {
+    membership: &'a LocalMembershipReconciler,
     meta: &'a Shard,
     term: LeaderTerm,
     since: Instant,
 }
 
-impl MembershipController<'_> {
+impl MetaLeaderMembershipDriver<'_> {
     fn is_still_leader(&self) -> bool {
         let now = self.meta.leadership();
         now.leader == Some(self.meta.replica_id()) && now.term == self.term
     }
 
     /// Waits until there may be something else to do.
-    async fn wait_for_work(&self, map: &ClusterMap) {
+    async fn wait_for_map_change_or_tick(&self, map: &ClusterMap) {
         let mut tables = self.membership.ctx.watch_routing_table();
         let changed = tables.wait_for(|table| table.version() != map.version());
         let is_busy =
@@ -94,15 +94,15 @@ impl MembershipController<'_> {
                         self.propose_and_wait(joined).await;
                     }
                     Ok(BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why)) => {
-                        self.reject_node(*node, format!("{address} cannot be {node}: {why}")).await;
+                        self.fail_join_operation(*node, format!("{address} cannot be {node}: {why}")).await;
                     }
                     Err(why) if limits::NEW_NODE_TIMEOUT <= first.elapsed() => {
-                        self.reject_node(*node, why).await;
+                        self.fail_join_operation(*node, why).await;
                     }
                     Err(why) => tracing::info!(%node, why, "the new node has not joined yet"),
                 }
             }
-            self.wait_for_work(map).await;
+            self.wait_for_map_change_or_tick(map).await;
         }
     }
 
@@ -121,20 +121,20 @@ impl MembershipController<'_> {
         self.membership.ctx.send_bootstrap_request(at, PeerRequestKind::Claim, claim.encode()).await
     }
 
-    async fn reject_node(&self, node: NodeId, why: String) {
+    async fn fail_join_operation(&self, node: NodeId, why: String) {
         tracing::warn!(%node, why, "the new node failed to join");
         let table = self.membership.ctx.routing_table();
         let running = table.cluster_map().operations().iter();
         let about = running.filter(|(_, it)| it.node == Some(node) && it.ended.is_none());
         for (operation, _) in about {
-            let why = truncate_to_map_limit(why.clone());
-            let decision = ClusterMapDecision::End { operation: *operation, failed: Some(why) };
+            let why = truncate_to_max_text_bytes(why.clone());
+            let decision = MembershipOperationStep::End { operation: *operation, failed: Some(why) };
             // The node itself is forgotten next: nobody waits for it any more.
             self.propose_decision(self.membership.ctx.routing_table().version(), decision).await;
         }
     }
 
-    async fn make_next_decision(&self) {
+    async fn run_decision_loop(&self) {
         while self.is_still_leader() {
             let table = self.membership.ctx.routing_table();
             let map = table.cluster_map();
@@ -145,28 +145,28 @@ impl MembershipController<'_> {
                         sleep(POLL_INTERVAL).await;
                     }
                 }
-                None => self.wait_for_work(map).await,
+                None => self.wait_for_map_change_or_tick(map).await,
             }
         }
     }
 
     /// Raises the map's release once every node runs it and has recorded that.
-    async fn raise_cluster_release(&self) {
+    async fn run_cluster_version_bump_loop(&self) {
         while self.is_still_leader() {
             let table = self.membership.ctx.routing_table();
             let map = table.cluster_map();
-            if let Some(release) = self.membership.next_cluster_release(map).await {
+            if let Some(release) = self.membership.pin_next_release_on_all_nodes(map).await {
                 tracing::info!(
                     %release,
                     "every node runs this release: its features are now enabled"
                 );
                 self.propose_and_wait(MetaCommand::Release(release)).await;
             }
-            self.wait_for_work(map).await;
+            self.wait_for_map_change_or_tick(map).await;
         }
     }
 
-    fn next_decision(&self, map: &ClusterMap) -> Option<ClusterMapDecision> {
+    fn next_decision(&self, map: &ClusterMap) -> Option<MembershipOperationStep> {
         let cluster_state = self.membership.monitor.placement_observations();
         let next = policy::next_placement_step(map, &cluster_state);
         for stuck in &next.blocked {
@@ -190,7 +190,7 @@ impl MembershipController<'_> {
     }
 
     /// Finds a change whose target node is silent, full or leaving.
-    fn change_to_cancel(&self, map: &ClusterMap) -> Option<ClusterMapDecision> {
+    fn change_to_cancel(&self, map: &ClusterMap) -> Option<MembershipOperationStep> {
         let leaves = |node: NodeId| {
             let phase = map.nodes().get(&node).map(|record| record.phase);
             phase.is_none_or(|phase| matches!(phase, NodePhase::Leaving { .. }))
@@ -202,7 +202,7 @@ impl MembershipController<'_> {
                 // One whose disk is full answers, and takes nothing.
                 leaves(node) || self.is_unresponsive(node) || self.membership.leaders.is_peer_disk_full(node)
             });
-            (lost && !change.is_rolling_back).then_some(ClusterMapDecision::RollBack { shard: *shard })
+            (lost && !change.is_rolling_back).then_some(MembershipOperationStep::RollBack { shard: *shard })
         })
     }
 
@@ -219,21 +219,21 @@ impl MembershipController<'_> {
         &self,
         map: &ClusterMap,
         is_settled: impl Fn(NodeId) -> bool,
-    ) -> Option<ClusterMapDecision> {
+    ) -> Option<MembershipOperationStep> {
         let running = map.operations().iter().filter(|(_, it)| it.ended.is_none());
         running.into_iter().find_map(|(operation, record)| {
-            let leads = |node| self.may_still_lead(node, record.started_at);
+            let leads = |node| self.may_node_still_lead_shards(node, record.started_at);
             let failed = operation_outcome(map, record, &is_settled, leads)?;
-            Some(ClusterMapDecision::End { operation: *operation, failed })
+            Some(MembershipOperationStep::End { operation: *operation, failed })
         })
     }
 
     /// Whether a node may still lead anything, by its reports after `since`. A silent one does not.
-    fn may_still_lead(&self, node: NodeId, since: LogTime) -> bool {
-        let now = self.meta.time().time_to_report();
+    fn may_node_still_lead_shards(&self, node: NodeId, since: LogTime) -> bool {
+        let now = self.meta.time().current_log_time();
         let elapsed_ms = now.map_or(0, |now| now.0.saturating_sub(since.0));
         let reports = self.membership.monitor.node_reports();
-        let report = reports.into_iter().find(|it| it.node == node && it.is_fresh());
+        let report = reports.into_iter().find(|it| it.node == node && it.is_recently_received());
         report.is_some_and(|report| {
             report.report_age_ms.is_none_or(|ms| elapsed_ms <= ms)
                 || report.replicas.iter().any(|replica| replica.is_confirmed_leader)
@@ -241,7 +241,7 @@ impl MembershipController<'_> {
     }
 
     /// Proposes a decision. Returns whether it took effect.
-    async fn propose_decision(&self, at: SlotMapEpoch, decision: ClusterMapDecision) -> bool {
+    async fn propose_decision(&self, at: SlotMapEpoch, decision: MembershipOperationStep) -> bool {
         self.propose_and_wait(MetaCommand::Decide { at, decision: Box::new(decision) }).await
     }
 
@@ -259,7 +259,7 @@ impl MembershipController<'_> {
 }
 
 /// Finds a node to remove from the map: it has left, or its join was abandoned.
-fn node_to_forget(map: &ClusterMap) -> Option<ClusterMapDecision> {
+fn node_to_forget(map: &ClusterMap) -> Option<MembershipOperationStep> {
     let is_awaited = |node: &NodeId| map.operations().values().any(|it| it.node == Some(*node) && it.ended.is_none());
     map.nodes().iter().find_map(|(node, record)| {
         let is_left = match record.phase {
@@ -267,7 +267,7 @@ fn node_to_forget(map: &ClusterMap) -> Option<ClusterMapDecision> {
             NodePhase::Leaving { .. } => true,
             NodePhase::Active | NodePhase::Draining => false,
         };
-        let forget = ClusterMapDecision::RemoveNode { node: *node };
+        let forget = MembershipOperationStep::RemoveNode { node: *node };
         let command = MetaCommand::Decide { at: map.version(), decision: Box::new(forget.clone()) };
         (is_left && map.preview(&command).is_some()).then_some(forget)
     })
@@ -301,7 +301,7 @@ fn operation_outcome(
     }
 }
 
-fn truncate_to_map_limit(mut text: String) -> String {
+fn truncate_to_max_text_bytes(mut text: String) -> String {
     while limits::TEXT_BYTES_MAX < text.len() {
         text.pop();
     }
@@ -319,11 +319,11 @@ mod tests {
     /// Returns a map in which shard 1 is moving to the node that lacks it, and that node.
     fn map_with_move_to_new_node(map: &ClusterMap) -> (ClusterMap, NodeId) {
         let shard = ShardId(1);
-        let mut nodes: Vec<_> = map.replicas(shard).iter().map(|replica| replica.node()).collect();
+        let mut nodes: Vec<_> = map.current_and_pending_replicas(shard).iter().map(|replica| replica.node()).collect();
         let newcomer = map.nodes().keys().find(|node| !nodes.contains(node));
         let newcomer = *newcomer.expect("it has three of four");
         nodes[2] = newcomer;
-        let decision = Box::new(ClusterMapDecision::Place { shard, nodes });
+        let decision = Box::new(MembershipOperationStep::Place { shard, nodes });
         let place = MetaCommand::Decide { at: map.version(), decision };
         (map.preview(&place).expect("it may go there"), newcomer)
     }
@@ -335,12 +335,12 @@ mod tests {
             let founded = hosts[0].node.init_cluster(bootstrap_request(&[0, 1, 2, 3]), deadline).await;
             founded.expect("all are free");
             let membership = |host: &SimHost| Arc::clone(&host.node.inner.membership);
-            let leads = |membership: &Arc<MembershipManager>| {
+            let leads = |membership: &Arc<LocalMembershipReconciler>| {
                 membership.replicas.get(ShardId::META).is_some_and(|it| it.is_leader())
             };
             let membership = hosts.iter().map(membership).find(leads).expect("founding elects one");
             let meta = membership.replicas.get(ShardId::META).expect("it leads it");
-            let leader = MembershipController {
+            let leader = MetaLeaderMembershipDriver {
                 membership: &membership,
                 meta: &meta,
                 term: LeaderTerm::default(),
@@ -350,7 +350,7 @@ mod tests {
             let (map, newcomer) = map_with_move_to_new_node(membership.ctx.routing_table().cluster_map());
             assert_eq!(leader.change_to_cancel(&map), None, "it has room");
             membership.leaders.record_peer_status(newcomer, LeaderEligibility::DiskFull, &[]);
-            let take_back = ClusterMapDecision::RollBack { shard: ShardId(1) };
+            let take_back = MembershipOperationStep::RollBack { shard: ShardId(1) };
             assert_eq!(leader.change_to_cancel(&map), Some(take_back.clone()));
             let decided = MetaCommand::Decide { at: map.version(), decision: Box::new(take_back) };
             let after = map.preview(&decided).expect("nobody has voted yet");

@@ -29,12 +29,12 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::membership::ClusterMapDecision;
+use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::{GroupCreationPhase, MetaCommand, ShardRecord};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 use tokio::time::Instant;
 
-use super::MembershipManager;
+use super::LocalMembershipReconciler;
 use crate::node::api::ForwardingMode;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
@@ -45,7 +45,7 @@ const STEP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Takes activation steps until the map says that the group is active.
-pub(super) async fn activate_group(membership: &MembershipManager, shard: &Shard) {
+pub(super) async fn drive_new_shard_until_active(membership: &LocalMembershipReconciler, shard: &Shard) {
     let group = shard.group();
     let mut tables = membership.ctx.watch_routing_table();
     loop {
@@ -68,13 +68,13 @@ fn record_if_creating(table: &RoutingTable, group: GroupId) -> Option<&ShardReco
 }
 
 /// Reconciles a shard's members with the map whenever this replica leads.
-pub(super) async fn reconcile_members(membership: &MembershipManager, shard: &Shard) {
+pub(super) async fn run_raft_membership_reconciler(membership: &LocalMembershipReconciler, shard: &Shard) {
     let mut tables = membership.ctx.watch_routing_table();
     let mut silent_since = None;
     loop {
         drop(tables.borrow_and_update());
         let before = shard.leadership();
-        let knew_members = shard.effective_membership().is_some();
+        let knew_members = shard.effective_membership_if_leader().is_some();
         let settled = membership.reconcile_steps(shard).await;
         let is_settled = match &settled {
             // A leader that does not know its membership yet will in a moment.
@@ -111,7 +111,7 @@ pub(super) async fn reconcile_members(membership: &MembershipManager, shard: &Sh
     }
 }
 
-impl MembershipManager {
+impl LocalMembershipReconciler {
     /// Takes the step that falls to this replica, if one does.
     async fn run_activation_step(&self, shard: &Shard, record: &ShardRecord) -> Result<(), String> {
         let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
@@ -120,7 +120,10 @@ impl MembershipManager {
             let (slots, epoch) = (record.slots.clone(), record.epoch);
             let own = LogCommand::OwnSlots { slots, epoch };
             let own = ShardAdminCommandRequest { shard: record.group.shard, command: own };
-            self.router.serve(&own, ForwardingMode::Proxy, deadline).await.map_err(|error| error.to_string())?;
+            self.router
+                .route_and_serve_with_retries(&own, ForwardingMode::Proxy, deadline)
+                .await
+                .map_err(|error| error.to_string())?;
             let activate = MetaCommand::Activate { group: record.group, epoch };
             let activated = self.router.change_map(activate, deadline).await;
             return activated.map(drop).map_err(|error| error.to_string());
@@ -138,7 +141,7 @@ impl MembershipManager {
     async fn reconcile_steps(&self, shard: &Shard) -> Result<MembershipStepResult, String> {
         let id = shard.group().shard;
         loop {
-            let Some(seen) = shard.effective_membership() else { return Ok(MembershipStepResult::Complete) };
+            let Some(seen) = shard.effective_membership_if_leader() else { return Ok(MembershipStepResult::Complete) };
             if members_match_map(self.ctx.routing_table().cluster_map(), id, &seen) {
                 return Ok(MembershipStepResult::Complete);
             }
@@ -152,7 +155,7 @@ impl MembershipManager {
             {
                 MembershipStepResult::Advanced => {}
                 MembershipStepResult::Complete => {
-                    self.report_change_result(shard, &seen, table.cluster_map(), deadline).await?
+                    self.commit_change_result_to_map(shard, &seen, table.cluster_map(), deadline).await?
                 }
                 waits @ (MembershipStepResult::Blocked(_) | MembershipStepResult::Unresponsive(_)) => return Ok(waits),
             }
@@ -163,14 +166,14 @@ impl MembershipManager {
     async fn roll_back_change(&self, shard: &Shard, silent: ReplicaId) {
         tracing::warn!(group = %shard.group(), %silent, "the membership change was abandoned");
         let (at, shard) = (self.ctx.routing_table().version(), shard.group().shard);
-        let decision = Box::new(ClusterMapDecision::RollBack { shard });
+        let decision = Box::new(MembershipOperationStep::RollBack { shard });
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         // If another decision came first, this is retried while the silence lasts.
         drop(self.router.change_map(MetaCommand::Decide { at, decision }, deadline).await);
     }
 
     /// Records a change's result in the map, if there is one.
-    async fn report_change_result(
+    async fn commit_change_result_to_map(
         &self,
         shard: &Shard,
         seen: &EffectiveMembership,
@@ -182,7 +185,7 @@ impl MembershipManager {
         if !shard.is_membership_committed(seen, deadline).await {
             return Err("no majority has confirmed the membership yet".into());
         }
-        let completed = seen.stable_voters() == Some(to_replica_set(&change.replicas));
+        let completed = seen.voters_unless_joint() == Some(to_replica_set(&change.replicas));
         assert!(completed || change.is_rolling_back, "{id}: nobody goes back who was not told to");
         let report = MetaCommand::MembershipChanged { shard: id, number: change.number, completed };
         self.router.change_map(report, deadline).await.map_err(|error| error.to_string())?;
@@ -203,7 +206,7 @@ fn target_members(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembership) 
         Some(change) => {
             let new = to_replica_set(&change.replicas);
             // A completed change stands, even if it was cancelled meanwhile.
-            if change.is_rolling_back && seen.stable_voters().as_ref() != Some(&new) { old } else { new }
+            if change.is_rolling_back && seen.voters_unless_joint().as_ref() != Some(&new) { old } else { new }
         }
         None => old,
     };

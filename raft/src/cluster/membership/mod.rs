@@ -1,5 +1,5 @@
-//! Membership: makes the cluster match its map. [`MembershipManager`] owns the lock under which this node
-//! joins and leaves. [`MembershipManager::join_cluster`] starts the tasks; operators come in through [`changes`].
+//! Membership: makes the cluster match its map. [`LocalMembershipReconciler`] owns the lock under which this node
+//! joins and leaves. [`LocalMembershipReconciler::connect_and_open_meta_replica`] starts the tasks; operators come in through [`changes`].
 //!
 //! ```text
 //!   replica of shard 0 -- applied --> map --+--> routing table
@@ -44,7 +44,7 @@ pub(crate) mod upgrade;
 const ERASE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps this node, and the shards that it leads, in line with the map.
-pub(crate) struct MembershipManager {
+pub(crate) struct LocalMembershipReconciler {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     leaders: Arc<LeaderBalancer>,
@@ -65,7 +65,7 @@ pub(crate) enum BootstrapUnclaimError {
     Unknown(String),
 }
 
-impl MembershipManager {
+impl LocalMembershipReconciler {
     pub(crate) fn new(
         ctx: Arc<NodeContext>,
         replicas: Arc<LocalReplicas>,
@@ -77,11 +77,11 @@ impl MembershipManager {
     }
 
     /// Joins the cluster that claimed this node. Idempotent, and safe to cancel.
-    pub(crate) async fn join_cluster(self: &Arc<Self>) -> Result<(), String> {
+    pub(crate) async fn connect_and_open_meta_replica(self: &Arc<Self>) -> Result<(), String> {
         let membership = Arc::clone(self);
         let joining = self
             .ctx
-            .run_to_completion(async move { membership.join_locked(&mut *membership.joined.lock().await).await });
+            .run_uncancellable(async move { membership.join_locked(&mut *membership.joined.lock().await).await });
         joining.await.unwrap_or_else(|| Err("this node is stopping".into()))
     }
 
@@ -106,7 +106,7 @@ impl MembershipManager {
         self.ctx.tasks.add(runtime::spawn(async move {
             match membership.replicas.repair_from_peer(&assignment).await {
                 Ok(shard) => membership.spawn_map_tasks(&shard),
-                Err(error) => membership.ctx.tasks.fail(error.to_string()),
+                Err(error) => membership.ctx.tasks.signal_fatal_node_error(error.to_string()),
             }
         }));
         Ok(())
@@ -116,7 +116,9 @@ impl MembershipManager {
     fn spawn_map_tasks(self: &Arc<Self>, meta: &Shard) {
         meta.attach_task(runtime::spawn(follow_cluster_map(Arc::clone(self), meta.clone())));
         let (membership, shard) = (Arc::clone(self), meta.clone());
-        meta.attach_task(runtime::spawn(async move { members::reconcile_members(&membership, &shard).await }));
+        meta.attach_task(runtime::spawn(
+            async move { members::run_raft_membership_reconciler(&membership, &shard).await },
+        ));
         meta.attach_task(runtime::spawn(controller::run_membership_controller(Arc::clone(self), meta.clone())));
     }
 
@@ -131,7 +133,10 @@ impl MembershipManager {
     }
 
     /// Gives up the claim of `cluster`, unless Raft has made any state under it.
-    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), BootstrapUnclaimError> {
+    pub(crate) async fn undo_bootstrap_claim(
+        self: &Arc<Self>,
+        cluster: ClusterId,
+    ) -> Result<(), BootstrapUnclaimError> {
         let mut joined = self.joined.lock().await;
         if self.ctx.directory.member().is_none_or(|member| member.cluster != cluster) {
             return Ok(());
@@ -144,19 +149,19 @@ impl MembershipManager {
         if self.ctx.directory.has_raft_state() {
             return match self.join_locked(&mut joined).await {
                 Ok(()) => Err(BootstrapUnclaimError::Bootstrapped),
-                Err(why) => Err(self.fail_release(format!(
+                Err(why) => Err(self.halt_node_on_unclaim_failure(format!(
                     "the replica of the meta shard has voted, was closed for a release, and cannot \
                      be opened again: {why}"
                 ))),
             };
         }
         let released = self.ctx.directory.release_claim(cluster).await;
-        released.map_err(|error| self.fail_release(error.to_string()))
+        released.map_err(|error| self.halt_node_on_unclaim_failure(error.to_string()))
     }
 
     /// Fails the node, because it no longer knows whether it is claimed.
-    fn fail_release(&self, why: String) -> BootstrapUnclaimError {
-        self.ctx.tasks.fail(why.clone());
+    fn halt_node_on_unclaim_failure(&self, why: String) -> BootstrapUnclaimError {
+        self.ctx.tasks.signal_fatal_node_error(why.clone());
         BootstrapUnclaimError::Unknown(why)
     }
 
@@ -165,7 +170,7 @@ impl MembershipManager {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         let records = table.cluster_map().shards().values();
         let assignment = |record: &ShardRecord| {
-            let replicas = table.cluster_map().replicas(record.group.shard);
+            let replicas = table.cluster_map().current_and_pending_replicas(record.group.shard);
             let mine = *replicas.iter().find(|replica| replica.node() == me)?;
             Some(ReplicaAssignment { group: record.group, me: mine, replicas })
         };
@@ -175,7 +180,7 @@ impl MembershipManager {
     /// Closes replicas that the map no longer lists. One that is still opening is closed later.
     async fn close_unlisted_replicas(&self) {
         let table = self.ctx.routing_table();
-        if !table.is_known() {
+        if !table.has_cluster_map() {
             return;
         }
         for shard in self.replicas.all() {
@@ -189,7 +194,7 @@ impl MembershipManager {
 }
 
 /// Follows the map that `meta` applies, for ever.
-async fn follow_cluster_map(membership: Arc<MembershipManager>, meta: Shard) {
+async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Shard) {
     let mut progress = meta.watch_progress();
     // One future per group: successive replicas share a log, so they must not overlap.
     let mut groups = BTreeSet::new();
@@ -198,16 +203,19 @@ async fn follow_cluster_map(membership: Arc<MembershipManager>, meta: Shard) {
     let mut erasing = std::pin::pin!(erase_former_replicas(&membership));
     loop {
         drop(progress.borrow_and_update());
-        let map = Arc::clone(meta.content().state.cluster_map());
+        let map = Arc::clone(meta.read_applied_state().state.cluster_map());
         if membership.ctx.routing_table().version() != map.version() {
             tracing::info!(version = %map.version(), "the map has changed");
             membership.replicas.set_eviction_policy(map.eviction_policy());
             membership.ctx.set_routing_table(RoutingTable::from_map(map));
         }
         if membership.ctx.routing_table().cluster_map().has_left(membership.ctx.node_id()) {
-            membership.ctx.tasks.set_removed(ConnectionRefusal::node_removed(membership.ctx.node_id()).text);
+            membership
+                .ctx
+                .tasks
+                .signal_removed_from_cluster(ConnectionRefusal::node_removed(membership.ctx.node_id()).text);
         }
-        membership.update_peers(&meta);
+        membership.sync_transport_peers_with_map(&meta);
         membership.close_unlisted_replicas().await;
         for assignment in membership.assigned_replicas() {
             if groups.insert(assignment.group) {
@@ -227,13 +235,13 @@ async fn follow_cluster_map(membership: Arc<MembershipManager>, meta: Shard) {
 }
 
 /// Opens a replica, activates its group and reconciles its members, while the map lists it.
-async fn run_replica(membership: Arc<MembershipManager>, assignment: ReplicaAssignment) -> GroupId {
+async fn run_replica(membership: Arc<LocalMembershipReconciler>, assignment: ReplicaAssignment) -> GroupId {
     // A failure is noted for this shard; the others go on.
     let opened = membership.replicas.open_or_repair(&assignment).await;
     let serving = async {
         if let Some(shard) = opened {
-            members::activate_group(&membership, &shard).await;
-            members::reconcile_members(&membership, &shard).await;
+            members::drive_new_shard_until_active(&membership, &shard).await;
+            members::run_raft_membership_reconciler(&membership, &shard).await;
         }
         std::future::pending().await
     };
@@ -246,7 +254,7 @@ async fn run_replica(membership: Arc<MembershipManager>, assignment: ReplicaAssi
 }
 
 /// Erases the data of former replicas, once a quorum confirms that they are gone.
-async fn erase_former_replicas(membership: &MembershipManager) {
+async fn erase_former_replicas(membership: &LocalMembershipReconciler) {
     let mut tables = membership.ctx.watch_routing_table();
     loop {
         drop(tables.borrow_and_update());

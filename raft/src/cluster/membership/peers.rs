@@ -14,7 +14,7 @@ use steadfast_codec::types::{NodeId, ReplicaId};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, sleep};
 
-use super::MembershipManager;
+use super::LocalMembershipReconciler;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
@@ -24,25 +24,25 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Asks the seeds while any peer is missing.
-pub(crate) async fn rediscover_peers(membership: Arc<MembershipManager>) {
+pub(crate) async fn rediscover_peers(membership: Arc<LocalMembershipReconciler>) {
     if membership.ctx.config.seeds.is_empty() {
         return;
     }
     let (mut pause, mut missed) = (BACKOFF_MIN, BTreeSet::new());
     loop {
         sleep(pause).await;
-        let now = membership.missing_peers();
+        let now = membership.disconnected_peers();
         let has_changed = now.is_empty() || now != missed;
         pause = if has_changed { BACKOFF_MIN } else { BACKOFF_MAX.min(2 * pause) };
         missed = now;
         if !missed.is_empty() {
-            membership.query_seeds().await;
+            membership.learn_peer_addrs_from_seeds().await;
         }
     }
 }
 
 /// Announces this node's addresses and zone whenever the map has others.
-pub(super) async fn announce_own_addresses(membership: &MembershipManager) {
+pub(super) async fn announce_own_addresses(membership: &LocalMembershipReconciler) {
     let mut tables = membership.ctx.watch_routing_table();
     let mut pause = limits::ANNOUNCE_RETRY_MIN;
     loop {
@@ -52,7 +52,7 @@ pub(super) async fn announce_own_addresses(membership: &MembershipManager) {
             tables.changed().await.expect("the node keeps the sending end");
             continue;
         };
-        if let Some(why) = membership.check_advertised_address().await {
+        if let Some(why) = membership.advertised_address_conflict().await {
             tracing::warn!(why, "the new addresses were not announced");
         } else {
             let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
@@ -66,14 +66,14 @@ pub(super) async fn announce_own_addresses(membership: &MembershipManager) {
     }
 }
 
-impl MembershipManager {
-    fn missing_peers(&self) -> BTreeSet<NodeId> {
+impl LocalMembershipReconciler {
+    fn disconnected_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.ctx.transport().peers().into_iter();
         peers.filter(|peer| !peer.is_connected()).map(|peer| peer.node_id()).collect()
     }
 
     /// Queries every address of every seed for its node.
-    async fn query_seeds(&self) {
+    async fn learn_peer_addrs_from_seeds(&self) {
         let Some(own) = self.ctx.directory.member() else { return };
         let resolve = |seed| self.ctx.io.net.resolve(seed);
         let found = join_all(self.ctx.config.seeds.iter().map(resolve)).await;
@@ -95,9 +95,9 @@ impl MembershipManager {
     /// Dials the nodes of the map, and former ones that are still in the meta shard: its leader
     /// must tell them of their removal. Nodes newer than the map stay too: one may lead the meta
     /// shard while this node replays old maps.
-    pub(super) fn update_peers(&self, meta: &Shard) {
+    pub(super) fn sync_transport_peers_with_map(&self, meta: &Shard) {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
-        if !table.is_known() {
+        if !table.has_cluster_map() {
             return;
         }
         let nodes = table.cluster_map().nodes().iter();
@@ -119,12 +119,12 @@ impl MembershipManager {
     }
 
     /// Whether a node joined after the local map, or without a map after the claim.
-    pub(crate) fn is_newer_than_map(&self, node: NodeId) -> bool {
+    pub(crate) fn is_node_id_beyond_known_map(&self, node: NodeId) -> bool {
         let table = self.ctx.routing_table();
         if node == self.ctx.node_id() {
             return false;
         }
-        if table.is_known() {
+        if table.has_cluster_map() {
             return table.cluster_map().last_node_id() < node;
         }
         let claim = self.ctx.directory.current_claim();
@@ -145,7 +145,7 @@ impl MembershipManager {
 
     /// Returns an error if another node answers at this node's advertised address. An address that
     /// this node cannot reach, as behind NAT, is assumed to be right.
-    pub(crate) async fn check_advertised_address(&self) -> Option<String> {
+    pub(crate) async fn advertised_address_conflict(&self) -> Option<String> {
         let address = &self.ctx.config.peer_advertise;
         let meeting = self.ctx.transport().fetch_node_info(address);
         let met = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, meeting).await.ok()?.ok()?;

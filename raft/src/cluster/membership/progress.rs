@@ -4,7 +4,7 @@ use steadfast_codec::types::{MembershipOperationId, NodeId};
 use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 
-use super::MembershipManager;
+use super::LocalMembershipReconciler;
 use crate::cluster::placement::plan::{self};
 use crate::cluster::placement::policy;
 
@@ -31,7 +31,7 @@ pub(crate) struct RemainingPlacementWork {
     stuck: Option<String>,
 }
 
-impl MembershipManager {
+impl LocalMembershipReconciler {
     /// Returns how far an operation has come by this map, if that remembers it.
     pub(crate) fn operation_progress(
         &self,
@@ -76,7 +76,7 @@ impl MembershipManager {
         let holds = |node: &NodeId| map.nodes().get(node).is_some_and(|it| it.phase == NodePhase::Draining);
         let warnings = drained
             .filter(holds)
-            .map(|node| plan::redundancy_warnings(map, node, &self.monitor.placement_observations()));
+            .map(|node| plan::quorum_warnings_if_node_stops(map, node, &self.monitor.placement_observations()));
         let mut progress = MembershipOperationProgress {
             operation,
             record: record.clone(),

@@ -19,18 +19,18 @@ use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::timeout;
 
-use super::MembershipManager;
+use super::LocalMembershipReconciler;
 use crate::node::build_release;
-use crate::sys::disk::is_transient;
+use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
-impl MembershipManager {
+impl LocalMembershipReconciler {
     /// Returns the release to raise the map to, once every node runs it and has recorded that.
-    pub(super) async fn next_cluster_release(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
+    pub(super) async fn pin_next_release_on_all_nodes(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
         let release = self.lowest_running_release(map).filter(|release| map.release() < *release)?;
-        let noting = map.nodes().keys().map(|node| self.require_release(*node, release));
+        let noting = map.nodes().keys().map(|node| self.ask_node_to_pin_min_release(*node, release));
         match try_join_all(noting).await {
             Ok(_) => Some(release),
             Err(why) => {
@@ -53,9 +53,9 @@ impl MembershipManager {
         releases?.into_iter().min()
     }
 
-    async fn require_release(&self, node: NodeId, release: ReleaseVersion) -> Result<(), String> {
+    async fn ask_node_to_pin_min_release(&self, node: NodeId, release: ReleaseVersion) -> Result<(), String> {
         if node == self.ctx.node_id() {
-            return self.record_release(release).await.map_err(|error| error.to_string());
+            return self.persist_min_release(release).await.map_err(|error| error.to_string());
         }
         let peer = self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is not a peer"))?;
         let asked = peer.request(PeerRequestKind::Need, GroupId::default(), encode_release(release));
@@ -67,20 +67,20 @@ impl MembershipManager {
     }
 
     /// Records the release that the local data requires, at the meta leader's request.
-    pub(crate) async fn handle_require_release(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) async fn handle_pin_min_release(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let release = decode_release(body)?;
-        let noted = self.record_release(release).await;
+        let noted = self.persist_min_release(release).await;
         noted
             .map(|()| Bytes::new())
             .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::NotNow, error.to_string()))
     }
 
-    async fn record_release(&self, release: ReleaseVersion) -> io::Result<()> {
-        let noted = self.ctx.directory.require_release(release).await;
+    async fn persist_min_release(&self, release: ReleaseVersion) -> io::Result<()> {
+        let noted = self.ctx.directory.persist_min_required_release(release).await;
         if let Err(error) = &noted
-            && !is_transient(error)
+            && !is_disk_full_or_out_of_fds(error)
         {
-            self.ctx.tasks.fail(format!("the identity cannot be written: {error}"));
+            self.ctx.tasks.signal_fatal_node_error(format!("the identity cannot be written: {error}"));
         }
         noted
     }

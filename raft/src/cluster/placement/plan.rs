@@ -2,11 +2,11 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId, SlotMapEpoch};
-use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, PendingMembershipChange};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PendingShardReplicaChange};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
-use super::policy::{self, BlockedReplicaMove, PlacementObservations};
+use super::policy::{self, BlockedReplicaMove, NodeHealthAndShardSizes};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementPlan {
@@ -47,9 +47,10 @@ pub struct PlacementBlockingShard {
 pub(crate) fn plan_request(
     map: &ClusterMap,
     request: &MembershipRequest,
-    cluster_state: &PlacementObservations,
+    cluster_state: &NodeHealthAndShardSizes,
 ) -> Option<PlacementPlan> {
-    let begin = ClusterMapDecision::Begin { request: request.clone(), requested_by: String::new(), history_max: 0 };
+    let begin =
+        MembershipOperationStep::Begin { request: request.clone(), requested_by: String::new(), history_max: 0 };
     let mut after = apply_decision(map, begin)?;
     let mut cluster_state = cluster_state.clone();
     if let MembershipRequest::Add { .. } | MembershipRequest::Replace { .. } = request {
@@ -60,8 +61,10 @@ pub(crate) fn plan_request(
     if after.is_paused() {
         // What is wrong once placement goes on is wrong now.
         let request = MembershipRequest::Resume;
-        after =
-            apply_decision(&after, ClusterMapDecision::Begin { request, requested_by: String::new(), history_max: 0 })?;
+        after = apply_decision(
+            &after,
+            MembershipOperationStep::Begin { request, requested_by: String::new(), history_max: 0 },
+        )?;
     }
     let is_drain = matches!(request, MembershipRequest::Drain { .. });
     let unled = if is_drain { shards_without_eligible_leader(&after, &cluster_state) } else { Vec::new() };
@@ -90,7 +93,7 @@ pub(crate) fn plan_request(
         changes.retain(|change| !to_come.contains(change));
     }
     let warnings = match request {
-        MembershipRequest::Drain { node } => redundancy_warnings(map, *node, &cluster_state),
+        MembershipRequest::Drain { node } => quorum_warnings_if_node_stops(map, *node, &cluster_state),
         MembershipRequest::Add { .. } | MembershipRequest::Replace { .. } | MembershipRequest::Remove { .. }
             if map.is_paused() =>
         {
@@ -107,10 +110,10 @@ pub(crate) fn plan_request(
 }
 
 /// Warns of current or imminent loss of redundancy if a node is stopped.
-pub(crate) fn redundancy_warnings(
+pub(crate) fn quorum_warnings_if_node_stops(
     map: &ClusterMap,
     stopped: NodeId,
-    cluster_state: &PlacementObservations,
+    cluster_state: &NodeHealthAndShardSizes,
 ) -> Vec<String> {
     let others = map.nodes().iter().filter(|(node, _)| **node != stopped);
     let others = others.filter(|(_, record)| record.phase != NodePhase::Joining);
@@ -152,7 +155,10 @@ fn describe_quorum_loss(map: &ClusterMap, stopped: NodeId, gone: &[(&NodeId, &No
     }
 }
 
-fn shards_without_eligible_leader(map: &ClusterMap, cluster_state: &PlacementObservations) -> Vec<BlockedReplicaMove> {
+fn shards_without_eligible_leader(
+    map: &ClusterMap,
+    cluster_state: &NodeHealthAndShardSizes,
+) -> Vec<BlockedReplicaMove> {
     let can_lead = |replica: &ReplicaId| {
         let node = map.nodes().get(&replica.node());
         node.is_some_and(|node| node.phase == NodePhase::Active) && cluster_state.reachable.contains(&replica.node())
@@ -169,7 +175,7 @@ fn shards_without_eligible_leader(map: &ClusterMap, cluster_state: &PlacementObs
 /// Returns the moves not yet started on this map, and the blocked ones.
 pub(crate) fn remaining_changes(
     map: &ClusterMap,
-    cluster_state: &PlacementObservations,
+    cluster_state: &NodeHealthAndShardSizes,
 ) -> (Vec<PlannedReplicaMove>, Vec<BlockedReplicaMove>) {
     let joined = map.nodes().iter().filter(|(_, node)| node.phase == NodePhase::Joining);
     let joined: Vec<_> = joined.map(|(node, _)| MetaCommand::Joined { node: *node }).collect();
@@ -177,20 +183,23 @@ pub(crate) fn remaining_changes(
     run_policy_to_completion(after, cluster_state)
 }
 
-pub(crate) fn changes_in_progress(map: &ClusterMap, cluster_state: &PlacementObservations) -> Vec<PlannedReplicaMove> {
+pub(crate) fn changes_in_progress(
+    map: &ClusterMap,
+    cluster_state: &NodeHealthAndShardSizes,
+) -> Vec<PlannedReplicaMove> {
     let nodes = |replicas: &[ReplicaId]| replicas.iter().map(|replica| replica.node()).collect();
     let changes = map.pending_changes().iter();
-    let of = |(shard, begun): (&ShardId, &PendingMembershipChange)| {
-        plan_replica_move(*shard, nodes(&map.shards()[shard].replicas), nodes(&begun.replicas), cluster_state)
+    let of = |(shard, begun): (&ShardId, &PendingShardReplicaChange)| {
+        estimate_move_cost_and_risk(*shard, nodes(&map.shards()[shard].replicas), nodes(&begun.replicas), cluster_state)
     };
     changes.map(of).collect()
 }
 
-fn plan_replica_move(
+fn estimate_move_cost_and_risk(
     shard: ShardId,
     from: Vec<NodeId>,
     to: Vec<NodeId>,
-    cluster_state: &PlacementObservations,
+    cluster_state: &NodeHealthAndShardSizes,
 ) -> PlannedReplicaMove {
     let reachable = to.iter().filter(|node| cluster_state.reachable.contains(node)).count();
     // Every node has a replica of the meta shard, whether it votes or not.
@@ -207,30 +216,31 @@ fn plan_replica_move(
 
 fn run_policy_to_completion(
     mut map: ClusterMap,
-    cluster_state: &PlacementObservations,
+    cluster_state: &NodeHealthAndShardSizes,
 ) -> (Vec<PlannedReplicaMove>, Vec<BlockedReplicaMove>) {
     let mut changes = Vec::new();
-    map = complete_pending_changes(map);
+    map = simulate_pending_changes_done(map);
     for _ in 0..limits::PLAN_STEPS_MAX {
         let next = policy::next_placement_step(&map, cluster_state);
         let Some(decision) = next.decision else { return (changes, next.blocked) };
-        if let ClusterMapDecision::Place { shard, nodes } = &decision {
+        if let MembershipOperationStep::Place { shard, nodes } = &decision {
             let record = &map.shards()[shard];
             let from: Vec<_> = record.replicas.iter().map(|replica| replica.node()).collect();
             if nodes.iter().any(|node| !from.contains(node)) || nodes.len() != from.len() {
-                changes.push(plan_replica_move(*shard, from, nodes.clone(), cluster_state));
+                changes.push(estimate_move_cost_and_risk(*shard, from, nodes.clone(), cluster_state));
             }
         }
-        map = complete_pending_changes(apply_decision(&map, decision).expect("the policy decides what can be done"));
+        map =
+            simulate_pending_changes_done(apply_decision(&map, decision).expect("the policy decides what can be done"));
     }
     (changes, Vec::new())
 }
 
-fn apply_decision(map: &ClusterMap, decision: ClusterMapDecision) -> Option<ClusterMap> {
+fn apply_decision(map: &ClusterMap, decision: MembershipOperationStep) -> Option<ClusterMap> {
     map.preview(&MetaCommand::Decide { at: map.version(), decision: Box::new(decision) })
 }
 
-fn complete_pending_changes(mut map: ClusterMap) -> ClusterMap {
+fn simulate_pending_changes_done(mut map: ClusterMap) -> ClusterMap {
     while let Some((shard, change)) = map.pending_changes().first_key_value() {
         let (shard, number, completed) = (*shard, change.number, !change.is_rolling_back);
         let after = map.preview(&MetaCommand::MembershipChanged { shard, number, completed });

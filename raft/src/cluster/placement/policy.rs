@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use steadfast_codec::limits::{self, SNAPSHOTS_KEPT};
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::ClusterMapDecision;
+use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
@@ -39,8 +39,8 @@ const META_VOTERS_MAX: usize = 5;
 const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PlacementStep {
-    pub(crate) decision: Option<ClusterMapDecision>,
+pub(crate) struct PlacementDecisionAndBlockers {
+    pub(crate) decision: Option<MembershipOperationStep>,
     /// What should be done and cannot be.
     pub(crate) blocked: Vec<BlockedReplicaMove>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct BlockedReplicaMove {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PlacementObservations {
+pub(crate) struct NodeHealthAndShardSizes {
     pub(crate) reachable: BTreeSet<NodeId>,
     pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
     /// The nodes that have replicas which do not run.
@@ -63,7 +63,7 @@ pub(crate) struct PlacementObservations {
     pub(crate) free_bytes: BTreeMap<NodeId, u64>,
 }
 
-impl PlacementObservations {
+impl NodeHealthAndShardSizes {
     /// Whether a node's disk can take a shard: two snapshots of it, and its log.
     fn has_disk_space_for(&self, node: NodeId, shard: ShardId) -> bool {
         let bytes = self.shard_bytes.get(&shard).copied().unwrap_or(0);
@@ -72,12 +72,15 @@ impl PlacementObservations {
     }
 }
 
-pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementObservations) -> PlacementStep {
+pub(crate) fn next_placement_step(
+    map: &ClusterMap,
+    cluster_state: &NodeHealthAndShardSizes,
+) -> PlacementDecisionAndBlockers {
     let founding = map.shards().values().any(|record| record.phase == GroupCreationPhase::Creating);
     if map.is_paused() || founding {
-        return PlacementStep::default();
+        return PlacementDecisionAndBlockers::default();
     }
-    let view = PlacementView::new(map, cluster_state);
+    let view = PlacementPlannerState::new(map, cluster_state);
     let mut blocked = Vec::new();
     let mut decision = view.adjust_meta_voters(&mut blocked);
     decision = decision.or_else(|| view.evacuate_leaving_nodes(&mut blocked));
@@ -85,16 +88,16 @@ pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementObs
     decision = decision.or_else(|| view.spread_over_zones());
     decision = decision.or_else(|| view.balance_replicas());
     decision = decision.or_else(|| view.balance_preferred_leaders());
-    PlacementStep { decision, blocked }
+    PlacementDecisionAndBlockers { decision, blocked }
 }
 
 /// Says why an active node stays short of replicas: its disk is full, or some do not run.
 pub(crate) fn why_node_lacks_replicas(
     map: &ClusterMap,
-    cluster_state: &PlacementObservations,
+    cluster_state: &NodeHealthAndShardSizes,
     node: NodeId,
 ) -> Option<String> {
-    let view = PlacementView::new(map, cluster_state);
+    let view = PlacementPlannerState::new(map, cluster_state);
     let own = *view.replica_counts.get(&node).filter(|_| view.is_active(node))?;
     let has_more = |other: &NodeId| view.is_active(*other) && own + 1 < view.replica_counts[other];
     let mut due = view.target_nodes.iter().filter(|(shard, nodes)| {
@@ -116,17 +119,17 @@ pub(crate) fn why_node_lacks_replicas(
     ))
 }
 
-struct PlacementView<'a> {
+struct PlacementPlannerState<'a> {
     map: &'a ClusterMap,
-    cluster_state: &'a PlacementObservations,
+    cluster_state: &'a NodeHealthAndShardSizes,
     /// Each shard's nodes once the moves in progress finish.
     target_nodes: BTreeMap<ShardId, Vec<NodeId>>,
     /// Replicas of each node, those of the meta shard aside.
     replica_counts: BTreeMap<NodeId, usize>,
 }
 
-impl<'a> PlacementView<'a> {
-    fn new(map: &'a ClusterMap, cluster_state: &'a PlacementObservations) -> Self {
+impl<'a> PlacementPlannerState<'a> {
+    fn new(map: &'a ClusterMap, cluster_state: &'a NodeHealthAndShardSizes) -> Self {
         let nodes = |replicas: &[ReplicaId]| replicas.iter().map(|it| it.node()).collect::<Vec<_>>();
         let place = |shard: &ShardId| match map.pending_changes().get(shard) {
             Some(change) if !change.is_rolling_back => nodes(&change.replicas),
@@ -189,7 +192,7 @@ impl<'a> PlacementView<'a> {
             && !changes.iter().any(|(shard, change)| comes_to(shard, &change.replicas))
     }
 
-    fn why_change_is_unsafe(&self, old: &[NodeId], new: &[NodeId]) -> Option<String> {
+    fn why_no_reachable_majority(&self, old: &[NodeId], new: &[NodeId]) -> Option<String> {
         let lacking = [old, new].into_iter().find(|nodes| {
             nodes.iter().filter(|node| self.cluster_state.reachable.contains(node)).count() <= nodes.len() / 2
         })?;
@@ -208,12 +211,12 @@ impl<'a> PlacementView<'a> {
         self.map.pending_changes().contains_key(&shard)
     }
 
-    fn data_shards(&self) -> impl Iterator<Item = (ShardId, &Vec<NodeId>)> {
+    fn data_shards_not_being_changed(&self) -> impl Iterator<Item = (ShardId, &Vec<NodeId>)> {
         let shards = self.target_nodes.iter().map(|(shard, nodes)| (*shard, nodes));
         shards.filter(|(shard, _)| *shard != ShardId::META && !self.is_changing(*shard))
     }
 
-    fn adjust_meta_voters(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<ClusterMapDecision> {
+    fn adjust_meta_voters(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<MembershipOperationStep> {
         let shard = ShardId::META;
         let old = self.target_nodes.get(&shard).filter(|_| !self.is_changing(shard))?;
         let active = self.active_node_count();
@@ -245,8 +248,8 @@ impl<'a> PlacementView<'a> {
         self.place_or_record_block(shard, old, new, stuck)
     }
 
-    fn evacuate_leaving_nodes(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<ClusterMapDecision> {
-        for (shard, old) in self.data_shards() {
+    fn evacuate_leaving_nodes(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<MembershipOperationStep> {
+        for (shard, old) in self.data_shards_not_being_changed() {
             let Some(at) = old.iter().position(|node| self.is_leaving(*node)) else { continue };
             let replacement = match self.phase(old[at]) {
                 Some(NodePhase::Leaving { replacement }) => {
@@ -281,8 +284,8 @@ impl<'a> PlacementView<'a> {
         None
     }
 
-    fn add_missing_replicas(&self) -> Option<ClusterMapDecision> {
-        let few = self.data_shards().filter(|(_, old)| old.len() < REPLICAS_MIN);
+    fn add_missing_replicas(&self) -> Option<MembershipOperationStep> {
+        let few = self.data_shards_not_being_changed().filter(|(_, old)| old.len() < REPLICAS_MIN);
         few.into_iter().find_map(|(shard, old)| {
             let mut new = old.clone();
             while new.len() < REPLICAS_MIN {
@@ -292,7 +295,7 @@ impl<'a> PlacementView<'a> {
         })
     }
 
-    fn spread_over_zones(&self) -> Option<ClusterMapDecision> {
+    fn spread_over_zones(&self) -> Option<MembershipOperationStep> {
         let mut shards = self.target_nodes.iter().filter(|(shard, _)| !self.is_changing(**shard));
         shards.find_map(|(&shard, old)| {
             // The last of those that share a zone goes: the first are those that should lead.
@@ -306,7 +309,7 @@ impl<'a> PlacementView<'a> {
         })
     }
 
-    fn balance_replicas(&self) -> Option<ClusterMapDecision> {
+    fn balance_replicas(&self) -> Option<MembershipOperationStep> {
         let mut takers: Vec<NodeId> = self.eligible_targets().collect();
         takers.sort_by_key(|node| self.replica_counts[node]);
         for from in takers.iter().rev() {
@@ -322,7 +325,8 @@ impl<'a> PlacementView<'a> {
                         && self.count_in_same_zone(*to, &staying) <= self.count_in_same_zone(*from, &staying)
                         && self.cluster_state.has_disk_space_for(*to, shard)
                 };
-                let mut fitting: Vec<_> = self.data_shards().filter(|(shard, old)| fits(*shard, old)).collect();
+                let mut fitting: Vec<_> =
+                    self.data_shards_not_being_changed().filter(|(shard, old)| fits(*shard, old)).collect();
                 // One that is not led there moves without a change of leader.
                 fitting.sort_by_key(|(_, old)| old.first() == Some(from));
                 let moved = fitting
@@ -338,7 +342,7 @@ impl<'a> PlacementView<'a> {
 
     /// Evens out preferred leaders that differ by two, if necessary along a chain of shards from
     /// the busiest node to an idle one. The last shard of the chain moves first.
-    fn balance_preferred_leaders(&self) -> Option<ClusterMapDecision> {
+    fn balance_preferred_leaders(&self) -> Option<MembershipOperationStep> {
         let active = self.map.nodes().keys().copied().filter(|node| self.is_active(*node));
         let mut leads: BTreeMap<NodeId, usize> = active.map(|node| (node, 0)).collect();
         for first in self.target_nodes.values().filter_map(|nodes| nodes.first()) {
@@ -360,7 +364,7 @@ impl<'a> PlacementView<'a> {
                     if leads[to] + 1 < *count {
                         let others = nodes.iter().filter(|node| *node != to);
                         let nodes = [to].into_iter().chain(others).copied().collect();
-                        return Some(ClusterMapDecision::Place { shard: *shard, nodes });
+                        return Some(MembershipOperationStep::Place { shard: *shard, nodes });
                     }
                     next.push_back(*to);
                 }
@@ -375,18 +379,18 @@ impl<'a> PlacementView<'a> {
         old: &[NodeId],
         new: Vec<NodeId>,
         stuck: &mut Vec<BlockedReplicaMove>,
-    ) -> Option<ClusterMapDecision> {
+    ) -> Option<MembershipOperationStep> {
         if new == old {
             return None;
         }
-        if let Some(why) = self.why_change_is_unsafe(old, &new) {
+        if let Some(why) = self.why_no_reachable_majority(old, &new) {
             stuck.push(BlockedReplicaMove { shard, why, needs_another_node: false });
             return None;
         }
-        Some(ClusterMapDecision::Place { shard, nodes: new })
+        Some(MembershipOperationStep::Place { shard, nodes: new })
     }
 
-    fn place_if_safe(&self, shard: ShardId, old: &[NodeId], new: Vec<NodeId>) -> Option<ClusterMapDecision> {
+    fn place_if_safe(&self, shard: ShardId, old: &[NodeId], new: Vec<NodeId>) -> Option<MembershipOperationStep> {
         self.place_or_record_block(shard, old, new, &mut Vec::new())
     }
 }

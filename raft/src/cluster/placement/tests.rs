@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 use super::plan::{self, PlacementPlan};
-use super::policy::{self, PlacementObservations};
+use super::policy::{self, NodeHealthAndShardSizes};
 use super::{initial_placement, *};
 
 /// Returns how many shards each node leads, if the first of its replicas that is up leads each
@@ -91,7 +91,7 @@ fn every_slot_has_one_shard() {
 /// A cluster that is nothing but its map, and who is up.
 struct PlacementTestCluster {
     map: ClusterMap,
-    up: PlacementObservations,
+    up: NodeHealthAndShardSizes,
 }
 
 impl PlacementTestCluster {
@@ -106,7 +106,7 @@ impl PlacementTestCluster {
         };
         let map = ClusterMap::default().preview(&MetaCommand::Bootstrap(first)).expect("an empty map");
         let reachable = nodes.into_iter().collect();
-        Self { map, up: PlacementObservations { reachable, ..PlacementObservations::default() } }
+        Self { map, up: NodeHealthAndShardSizes { reachable, ..NodeHealthAndShardSizes::default() } }
     }
 
     fn apply_command(&mut self, command: &MetaCommand) -> bool {
@@ -116,7 +116,7 @@ impl PlacementTestCluster {
         changed
     }
 
-    fn apply_decision(&mut self, decision: ClusterMapDecision) -> bool {
+    fn apply_decision(&mut self, decision: MembershipOperationStep) -> bool {
         let (at, decision) = (self.map.version(), Box::new(decision));
         self.apply_command(&MetaCommand::Decide { at, decision })
     }
@@ -125,8 +125,11 @@ impl PlacementTestCluster {
     fn plan_and_begin(&mut self, request: MembershipRequest) -> Option<PlacementPlan> {
         let plan = plan::plan_request(&self.map, &request, &self.up)?;
         if plan.blocked.is_empty() {
-            let begun =
-                self.apply_decision(ClusterMapDecision::Begin { request, requested_by: "test".into(), history_max: 9 });
+            let begun = self.apply_decision(MembershipOperationStep::Begin {
+                request,
+                requested_by: "test".into(),
+                history_max: 9,
+            });
             assert!(begun, "what can be planned can begin");
         }
         Some(plan)
@@ -165,7 +168,7 @@ impl PlacementTestCluster {
 
     fn remove_departed_nodes(&mut self) {
         for node in self.map.nodes().keys().copied().collect::<Vec<_>>() {
-            self.apply_decision(ClusterMapDecision::RemoveNode { node });
+            self.apply_decision(MembershipOperationStep::RemoveNode { node });
         }
     }
 
@@ -199,8 +202,8 @@ impl PlacementTestCluster {
     }
 }
 
-fn node_addresses(node: u32) -> NodeAddresses {
-    NodeAddresses { peer: format!("node-{node}:7401"), http: String::new() }
+fn node_addresses(node: u32) -> PeerAndHttpAddresses {
+    PeerAndHttpAddresses { peer: format!("node-{node}:7401"), http: String::new() }
 }
 
 #[test]

@@ -172,11 +172,11 @@ impl AlertEvent {
 
 /// The peers already warned of for high latency.
 #[derive(Debug, Default)]
-struct HighLatencyPeers(BTreeSet<NodeId>);
+struct PeersWarnedForHighLatency(BTreeSet<NodeId>);
 
-impl HighLatencyPeers {
+impl PeersWarnedForHighLatency {
     /// Returns whether the round trip has just become too long.
-    fn record_round_trip(&mut self, peer: NodeId, round_trip: Duration, timers: RaftTimers) -> bool {
+    fn record_rtt_is_newly_too_slow(&mut self, peer: NodeId, round_trip: Duration, timers: RaftTimers) -> bool {
         if timers_too_short_for(timers, round_trip) {
             return self.0.insert(peer);
         }
@@ -199,12 +199,12 @@ fn suggested_timers_ms(round_trip: Duration) -> [u128; 3] {
 /// Warns when a peer becomes too slow for the timers, until the node stops.
 pub(crate) async fn warn_of_high_latency(monitor: Arc<StatusMonitor>) {
     let timers = monitor.ctx.config.settings.timers();
-    let mut far = HighLatencyPeers::default();
+    let mut far = PeersWarnedForHighLatency::default();
     loop {
         sleep(EXCHANGE_INTERVAL * u32::try_from(ROUND_TRIPS_KEPT).expect("a few")).await;
         for peer in monitor.ctx.transport().peers() {
-            let Some(round_trip) = peer.round_trip() else { continue };
-            if far.record_round_trip(peer.node_id(), round_trip, timers) {
+            let Some(round_trip) = peer.min_recent_round_trip() else { continue };
+            if far.record_rtt_is_newly_too_slow(peer.node_id(), round_trip, timers) {
                 let [heartbeat, min, max] = suggested_timers_ms(round_trip);
                 tracing::warn!(
                     peer = %peer.node_id(),
@@ -289,14 +289,14 @@ mod tests {
     #[test]
     fn alert_names_a_peer_whose_round_trip_nears_the_timeout() {
         let timers = NodeTuning::default().timers();
-        let (mut far, mut told) = (HighLatencyPeers::default(), Vec::new());
+        let (mut far, mut told) = (PeersWarnedForHighLatency::default(), Vec::new());
         for ms in [1, 100, 120, 121, 150, 400, 100, 150] {
-            if far.record_round_trip(NodeId(2), Duration::from_millis(ms), timers) {
+            if far.record_rtt_is_newly_too_slow(NodeId(2), Duration::from_millis(ms), timers) {
                 told.push(ms);
             }
         }
         assert_eq!(told, [121, 150], "once, and again after it was near");
-        assert!(far.record_round_trip(NodeId(3), Duration::from_millis(150), timers), "each for itself");
+        assert!(far.record_rtt_is_newly_too_slow(NodeId(3), Duration::from_millis(150), timers), "each for itself");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
-use super::warnings::{self, ClusterWarning, WarningInputs};
+use super::warnings::{self, ClusterWarning, ClusterWarningInputs};
 use crate::replica::Shard;
 use crate::transport::exchange::NodeHealthReport;
 
@@ -24,7 +24,7 @@ const IMPORT_EFFECT_TIME: Duration = Duration::from_secs(3);
 const IMPORT_REPORT_TIME: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterProblems {
+pub struct UnreadyNodesAndWarnings {
     /// The nodes that are not ready, and why. Nodes before release 0.3 do not tell their peers.
     pub unready: BTreeMap<NodeId, String>,
     /// What an operator should fix, although all nodes may be ready.
@@ -54,7 +54,7 @@ pub(super) struct ImportEvictionTracker {
 
 impl ImportEvictionTracker {
     /// Takes in the current count of evicted keys. Returns how many recent imports have displaced.
-    fn update(&mut self, evicted_total: u64) -> u64 {
+    fn tally_evictions_during_import(&mut self, evicted_total: u64) -> u64 {
         let new = evicted_total.saturating_sub(self.evicted_total);
         self.evicted_total = evicted_total;
         self.evicted = self.evicted.filter(|(_, at)| at.elapsed() < IMPORT_REPORT_TIME);
@@ -99,7 +99,7 @@ impl StatusMonitor {
         nodes.retain(|node, _| table.cluster_map().nodes().contains_key(node));
         let records = table.cluster_map().shards().values().filter(|it| it.group.shard != ShardId::META);
         let hosts = records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect());
-        warnings::find_warnings(&WarningInputs {
+        warnings::find_warnings(&ClusterWarningInputs {
             policy: table.cluster_map().eviction_policy(),
             nodes,
             hosts: hosts.collect(),
@@ -116,15 +116,16 @@ impl StatusMonitor {
                 && refusal.policy == policy
                 && refusal.state_bytes <= bytes_with_margin
         });
-        let can_evict =
-            |shard: &Shard| policy != EvictionPolicy::NoEviction && 0 < shard.content().state.evictable_bytes(policy);
+        let can_evict = |shard: &Shard| {
+            policy != EvictionPolicy::NoEviction && 0 < shard.read_applied_state().state.evictable_bytes(policy)
+        };
         has_refused || bytes_max <= bytes_with_margin && !self.replicas.all().iter().any(can_evict)
     }
 
     pub(super) fn evicted_by_imports(&self) -> u64 {
         // Locked first, so that counts are taken in in the order in which they were read.
         let mut imports = self.lock_imports();
-        imports.update(self.replicas.all().iter().map(|shard| shard.stats().evicted).sum())
+        imports.tally_evictions_during_import(self.replicas.all().iter().map(|shard| shard.stats().evicted).sum())
     }
 
     fn lock_imports(&self) -> MutexGuard<'_, ImportEvictionTracker> {
@@ -141,14 +142,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn eviction_warning_appears_only_for_a_recent_import() {
         let mut imports = ImportEvictionTracker::default();
-        assert_eq!(imports.update(50), 0, "no import runs");
+        assert_eq!(imports.tally_evictions_during_import(50), 0, "no import runs");
         imports.running = 1;
-        assert_eq!(imports.update(80), 30);
+        assert_eq!(imports.tally_evictions_during_import(80), 30);
         (imports.running, imports.ended) = (0, Some(Instant::now()));
-        assert_eq!(imports.update(85), 35, "followers evict a little later");
+        assert_eq!(imports.tally_evictions_during_import(85), 35, "followers evict a little later");
         advance(IMPORT_EFFECT_TIME).await;
-        assert_eq!(imports.update(500), 35);
+        assert_eq!(imports.tally_evictions_during_import(500), 35);
         advance(IMPORT_REPORT_TIME).await;
-        assert_eq!(imports.update(500), 0);
+        assert_eq!(imports.tally_evictions_during_import(500), 0);
     }
 }

@@ -14,7 +14,7 @@ use super::StatusMonitor;
 use crate::replica::Shard;
 
 type PerShardGauges = Family<[(&'static str, String); 1], Gauge>;
-pub(crate) type LabelPair = [(&'static str, String); 2];
+pub(crate) type TwoMetricLabels = [(&'static str, String); 2];
 
 #[derive(Debug)]
 struct PerShardHistograms(Vec<(u32, Histogram)>);
@@ -99,13 +99,15 @@ impl StatusMonitor {
         family("shard_leads", "1 if this replica is the shard's leader, else 0", &|it| it.is_leader().into());
         family("shard_term", "The replica's term", &|it| it.leadership().term.number);
         family("shard_applied_index", "Index of the last applied entry", &|it| {
-            it.content().position.map_or(0, |position| position.index)
+            it.read_applied_state().position.map_or(0, |position| position.index)
         });
         family("shard_last_index", "Index of the last log entry", &|it| {
             it.log().state().last.map_or(0, |position| position.index)
         });
-        family("shard_keys", "Keys stored, including expired ones", &|it| it.content().state.key_count());
-        family("shard_state_bytes", "Data size counted against memory_max", &|it| it.content().state.bytes());
+        family("shard_keys", "Keys stored, including expired ones", &|it| it.read_applied_state().state.key_count());
+        family("shard_state_bytes", "Data size counted against memory_max", &|it| {
+            it.read_applied_state().state.bytes()
+        });
         family(
             "shard_key_waits",
             "Requests blocked on a key change; Redis clients blocked on the same key count as one",
@@ -125,7 +127,9 @@ impl StatusMonitor {
             registry.register(format!("{name}_total"), help, PerShardTotals(counts));
             registry.register(name, format!("The same as {name}_total"), old);
         };
-        count("shard_mutations", "Mutations applied: the shard's revision", &|it| it.content().state.revision().0);
+        count("shard_mutations", "Mutations applied: the shard's revision", &|it| {
+            it.read_applied_state().state.revision().0
+        });
         count("shard_proposals", "Entries proposed by this replica", &|it| it.stats().entries);
         count("shard_proposed_commands", "Commands in proposed entries", &|it| it.stats().commands);
         count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| it.stats().rounds);
@@ -144,7 +148,7 @@ impl StatusMonitor {
 
     pub(crate) fn register_histograms(&self, registry: &mut Registry) {
         let help = "Log fdatasync latency";
-        registry.register("log_sync_seconds", help, self.ctx.directory.wal().sync_seconds().clone());
+        registry.register("log_sync_seconds", help, self.ctx.directory.wal().fsync_latency_histogram().clone());
         let shards = self.replicas.all();
         let mut family = |name: &str, help: &str, of: &dyn Fn(&Shard) -> &Histogram| {
             let histograms = shards.iter().map(|it| (it.group().shard.0, of(it).clone()));

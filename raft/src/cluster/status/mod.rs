@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
-use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
 use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
-use crate::node::api::{LocalShardStatus, NodeStatus, ShardRoute};
+use crate::node::api::{LocalShardStatus, NodeReachability, ShardRoute};
 use crate::node::context::NodeContext;
 use crate::node::is_age_within;
 use crate::node::leaders::LeaderBalancer;
@@ -53,7 +53,7 @@ impl StatusMonitor {
         if self.replicas.get(ShardId::META).is_none() {
             return Some(self.replicas.no_map_refusal().to_string());
         }
-        if !table.is_known() {
+        if !table.has_cluster_map() {
             return Some("it has not received the cluster map yet".into());
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
@@ -89,7 +89,7 @@ impl StatusMonitor {
         if let Some(why) = self.why_leaderless(&shard) {
             return Some(format!("shard {id} {why}"));
         }
-        let owns = id == ShardId::META || record.epoch <= shard.content().state.epoch();
+        let owns = id == ShardId::META || record.epoch <= shard.read_applied_state().state.epoch();
         (!owns).then(|| format!("shard {id} is still bootstrapping"))
     }
 
@@ -108,27 +108,27 @@ impl StatusMonitor {
     }
 
     /// Returns the addresses and reachability of all nodes, by id.
-    pub(crate) fn node_statuses(&self) -> Vec<NodeStatus> {
+    pub(crate) fn node_statuses(&self) -> Vec<NodeReachability> {
         let Some(claim) = self.ctx.directory.current_claim() else { return Vec::new() };
         let table = self.ctx.routing_table();
         let recorded = table.cluster_map().nodes().iter();
-        let mut listed: Vec<(NodeId, NodeAddresses)> =
+        let mut listed: Vec<(NodeId, PeerAndHttpAddresses)> =
             recorded.map(|(node, record)| (*node, record.addresses.clone())).collect();
-        if !table.is_known() {
-            let addresses = |it: &PeerAddress| NodeAddresses { peer: it.0.clone(), http: String::new() };
+        if !table.has_cluster_map() {
+            let addresses = |it: &PeerAddress| PeerAndHttpAddresses { peer: it.0.clone(), http: String::new() };
             listed = claim.nodes.iter().map(|(node, it)| (*node, addresses(it))).collect();
         }
         listed.into_iter().map(|(node, it)| self.node_status(claim.node, node, it)).collect()
     }
 
     /// Prefers the addresses that a node announced to those that are `listed`.
-    fn node_status(&self, me: NodeId, node: NodeId, listed: NodeAddresses) -> NodeStatus {
+    fn node_status(&self, me: NodeId, node: NodeId, listed: PeerAndHttpAddresses) -> NodeReachability {
         let peer = self.ctx.transport().peer(node);
         let told = peer.as_ref().and_then(PeerHandle::announcement);
-        let told = told.map(|told| NodeAddresses { peer: told.peer.0, http: told.http });
+        let told = told.map(|told| PeerAndHttpAddresses { peer: told.peer.0, http: told.http });
         let newest = if node == me { self.ctx.own_addresses() } else { told.unwrap_or(listed) };
         let phase = self.ctx.routing_table().cluster_map().nodes().get(&node).map(|record| record.phase);
-        NodeStatus {
+        NodeReachability {
             node,
             phase: phase.unwrap_or_default(),
             peer: PeerAddress(newest.peer),
@@ -159,7 +159,7 @@ impl StatusMonitor {
 
     pub(crate) fn shard_route(&self, record: &ShardRecord) -> ShardRoute {
         let shard = record.group.shard;
-        let led = self.leader_and_age(shard);
+        let led = self.leader_and_ms_since_contact(shard);
         ShardRoute {
             shard,
             slots: record.slots.clone(),
@@ -170,12 +170,12 @@ impl StatusMonitor {
     }
 
     /// Returns a shard's leader as the local replica knows it, and the time since last contact.
-    pub(crate) fn leader_and_age(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
+    pub(crate) fn leader_and_ms_since_contact(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
         let replica = self.replicas.get(shard)?;
         let leader = replica.leadership().leader?;
         let node = ReplicaId::node(leader);
         let age_ms = if leader == replica.replica_id() {
-            replica.confirmed_ms_ago()
+            replica.ms_since_quorum_ack()
         } else {
             self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago())
         };
@@ -200,7 +200,7 @@ fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardSta
 
 fn shard_status(shard: &Shard) -> LocalShardStatus {
     let leadership = shard.leadership();
-    let content = shard.content();
+    let content = shard.read_applied_state();
     LocalShardStatus {
         shard: shard.group().shard,
         role: shard.role(),
@@ -211,6 +211,6 @@ fn shard_status(shard: &Shard) -> LocalShardStatus {
         applied: content.position,
         keys: content.state.key_count(),
         bytes: content.state.bytes(),
-        confirmed_ms_ago: shard.confirmed_ms_ago(),
+        confirmed_ms_ago: shard.ms_since_quorum_ack(),
     }
 }

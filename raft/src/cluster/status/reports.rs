@@ -10,8 +10,8 @@ use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
-use crate::cluster::placement::policy::PlacementObservations;
-use crate::node::api::{NodeReport, NodeStatus, ShardReport};
+use crate::cluster::placement::policy::NodeHealthAndShardSizes;
+use crate::node::api::{NodeReachability, NodeReport, ShardReport};
 use crate::node::{BUILD_VERSION, elapsed_ms};
 use crate::replica::Shard;
 use crate::transport::exchange::{NodeHealthReport, PeerStatusMessage, ReplicaReport};
@@ -83,7 +83,7 @@ impl StatusMonitor {
         node: NodeId,
         exchange: &PeerStatusMessage,
     ) -> Result<(), ConnectionRefusal> {
-        self.ctx.directory.record_peer_exchange(node, exchange)?;
+        self.ctx.directory.verify_and_record_peer_status(node, exchange)?;
         // Log times first: with a majority of clocks, a shard without log time would take theirs.
         for replica in &exchange.replicas {
             if let (Some(shard), Some(time)) = (self.replicas.get_by_group(replica.group), replica.log_time) {
@@ -99,7 +99,7 @@ impl StatusMonitor {
     /// Returns why a connected peer is not ready, if its release says so.
     pub(crate) fn why_peer_unready(&self, peer: &PeerHandle) -> Option<String> {
         // A report from before the connection may be that of an earlier process.
-        let age_max = peer.connected_for().filter(|_| peer.reports_health())?;
+        let age_max = peer.connected_for().filter(|_| peer.supports_health_reports())?;
         let age_max = age_max.min(limits::PEER_SILENCE_MAX);
         match self.peer_reports.lock().get(&peer.node_id()) {
             Some(report) if report.received_at.elapsed() <= age_max => report.health.as_ref()?.unready.clone(),
@@ -109,7 +109,7 @@ impl StatusMonitor {
 
     pub(crate) fn node_reports(&self) -> Vec<NodeReport> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
-        let of = |status: NodeStatus| {
+        let of = |status: NodeReachability| {
             let mut facts = match status.node {
                 node if node == me => self.own_report(),
                 node => self.peer_report(node, status.heard_ms_ago),
@@ -136,9 +136,10 @@ impl StatusMonitor {
                 let report = facts.and_then(|it| it.replicas.iter().find(|it| it.group == record.group));
                 (*node, facts.and_then(|facts| facts.report_age_ms), report.cloned())
             };
-            let keepers: Vec<NodeId> = table.cluster_map().replicas(*shard).into_iter().map(ReplicaId::node).collect();
+            let keepers: Vec<NodeId> =
+                table.cluster_map().current_and_pending_replicas(*shard).into_iter().map(ReplicaId::node).collect();
             let leads = |node: &&NodeId| {
-                let fresh = nodes.iter().find(|it| it.node == **node && it.is_fresh());
+                let fresh = nodes.iter().find(|it| it.node == **node && it.is_recently_received());
                 let replicas = fresh.map(|facts| &facts.replicas[..]).unwrap_or_default();
                 replicas.iter().any(|it| it.group == record.group && it.is_confirmed_leader) && in_touch(**node)
             };
@@ -150,13 +151,13 @@ impl StatusMonitor {
 
     /// Returns the shards that a node leads according to its report, if that is fresh.
     pub(crate) fn shards_led_by(&self, node: NodeId) -> Vec<ShardId> {
-        let facts = self.node_reports().into_iter().find(|it| it.node == node && it.is_fresh());
+        let facts = self.node_reports().into_iter().find(|it| it.node == node && it.is_recently_received());
         let replicas = facts.map(|facts| facts.replicas).unwrap_or_default().into_iter();
         replicas.filter(|replica| replica.is_confirmed_leader).map(|replica| replica.group.shard).collect()
     }
 
     /// Returns the input for placement: reachable nodes, shard sizes, free disk space.
-    pub(crate) fn placement_observations(&self) -> PlacementObservations {
+    pub(crate) fn placement_observations(&self) -> NodeHealthAndShardSizes {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         let reachable = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
         let (mut shard_bytes, mut free_bytes) = (BTreeMap::new(), BTreeMap::new());
@@ -166,7 +167,7 @@ impl StatusMonitor {
                 free_bytes.insert(facts.node, facts.disk_free_bytes);
             }
             let halted = facts.replicas.iter().any(|it| it.role == ReplicaRole::Halted);
-            if facts.is_fresh() && halted || self.leaders.is_peer_disk_full(facts.node) {
+            if facts.is_recently_received() && halted || self.leaders.is_peer_disk_full(facts.node) {
                 degraded.insert(facts.node);
             }
             for replica in &facts.replicas {
@@ -174,7 +175,7 @@ impl StatusMonitor {
                 *most = replica.bytes.max(*most);
             }
         }
-        PlacementObservations { reachable, shard_bytes, degraded, free_bytes }
+        NodeHealthAndShardSizes { reachable, shard_bytes, degraded, free_bytes }
     }
 
     fn own_report(&self) -> NodeReport {
@@ -215,7 +216,7 @@ impl StatusMonitor {
         let mut facts: Vec<_> = self.replicas.all().iter().map(|it| self.replica_report(it)).collect();
         let absent = self.replicas.unopened_shards();
         facts.extend(absent.into_iter().filter_map(|shard| {
-            let replicas = table.cluster_map().replicas(shard);
+            let replicas = table.cluster_map().current_and_pending_replicas(shard);
             Some(ReplicaReport {
                 group: table.shard_record(shard)?.group,
                 replica: replicas.into_iter().find(|replica| replica.node() == me)?,
@@ -238,7 +239,7 @@ impl StatusMonitor {
         let followers = shard.followers().unwrap_or_default().into_iter();
         let behind = followers.filter(|it| 0 < it.lag_entries).take(limits::NODES_MAX);
         let (applied, bytes, keys) = {
-            let content = shard.content();
+            let content = shard.read_applied_state();
             (content.position, content.state.bytes(), content.state.key_count())
         };
         ReplicaReport {
@@ -246,7 +247,7 @@ impl StatusMonitor {
             replica: shard.replica_id(),
             role,
             is_confirmed_leader: role == ReplicaRole::Leader && self.replicas.is_confirmed_leader(shard),
-            log_time: shard.time().time_to_report(),
+            log_time: shard.time().current_log_time(),
             last: shard.log().state().last.map(|last| last.index),
             applied: applied.map(|applied| applied.index),
             bytes,
@@ -259,7 +260,7 @@ impl StatusMonitor {
 /// Fills in each node's lag from the leaders' reports. Comparing two nodes' log positions would
 /// count what was written between their reports.
 fn fill_in_lags(nodes: &mut [NodeReport]) {
-    let fresh = nodes.iter().filter(|node| node.is_fresh());
+    let fresh = nodes.iter().filter(|node| node.is_recently_received());
     let leaders = fresh.flat_map(|node| &node.replicas).filter(|replica| replica.is_confirmed_leader);
     let behind: BTreeMap<GroupId, BTreeMap<ReplicaId, u64>> =
         leaders.map(|leader| (leader.group, leader.behind.iter().copied().collect())).collect();

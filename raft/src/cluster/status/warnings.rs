@@ -21,7 +21,7 @@ pub struct ClusterWarning {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct WarningInputs {
+pub(super) struct ClusterWarningInputs {
     pub(super) policy: EvictionPolicy,
     /// The nodes that have reported lately.
     pub(super) nodes: BTreeMap<NodeId, NodeHealthReport>,
@@ -30,20 +30,25 @@ pub(super) struct WarningInputs {
 }
 
 /// Returns all warnings, the most urgent first.
-pub(super) fn find_warnings(observed: &WarningInputs) -> Vec<ClusterWarning> {
-    let checks =
-        [warn_memory_full, warn_import_evicted, warn_uneven_memory, warn_no_memory_limit, warn_redis_cluster_port];
+pub(super) fn find_warnings(observed: &ClusterWarningInputs) -> Vec<ClusterWarning> {
+    let checks = [
+        warn_memory_full,
+        warn_import_evicted,
+        warn_uneven_memory_limits,
+        warn_no_memory_limit,
+        warn_redis_cluster_port,
+    ];
     checks.into_iter().filter_map(|check| check(observed)).collect()
 }
 
-impl WarningInputs {
+impl ClusterWarningInputs {
     fn nodes_matching(&self, matches: impl Fn(NodeId, &NodeHealthReport) -> bool) -> Option<Vec<NodeId>> {
         let nodes = self.nodes.iter().filter(|(node, health)| matches(**node, health));
         Some(nodes.map(|(node, _)| *node).collect::<Vec<_>>()).filter(|nodes| !nodes.is_empty())
     }
 
     /// Returns the memory limits of the nodes that host a data shard of `node`, its own included.
-    fn cohosted_memory_limits(&self, node: NodeId) -> impl Iterator<Item = Option<u64>> {
+    fn memory_limits_of_shard_peers(&self, node: NodeId) -> impl Iterator<Item = Option<u64>> {
         let hosts = self.hosts.iter().filter(move |hosts| hosts.contains(&node)).flatten();
         hosts.filter_map(|host| self.nodes.get(host)).map(|health| health.memory_bytes_max)
     }
@@ -58,7 +63,7 @@ impl WarningInputs {
     }
 }
 
-fn warn_memory_full(observed: &WarningInputs) -> Option<ClusterWarning> {
+fn warn_memory_full(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
     let nodes = observed.nodes_matching(|_, health| health.is_memory_full)?;
     let (names, limit) = (format_node_ids(&nodes), observed.format_lowest_limit(&nodes)?);
     let mut message = format!("memory is full on {names} ({limit}): shards led there refuse more data");
@@ -73,7 +78,7 @@ fn warn_memory_full(observed: &WarningInputs) -> Option<ClusterWarning> {
     Some(ClusterWarning { code: "memory-full", nodes, message, advice: next.to_owned() })
 }
 
-fn warn_import_evicted(observed: &WarningInputs) -> Option<ClusterWarning> {
+fn warn_import_evicted(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
     let nodes = observed.nodes_matching(|_, health| 0 < health.import_evicted_keys)?;
     let keys = observed.nodes.values().map(|health| health.import_evicted_keys).max()?;
     let message = format!("at least {keys} keys were evicted during a recent import, so imported keys may be missing");
@@ -83,12 +88,12 @@ fn warn_import_evicted(observed: &WarningInputs) -> Option<ClusterWarning> {
 }
 
 /// Replicas are identical, so the node with the least memory decides what all of them keep.
-fn warn_uneven_memory(observed: &WarningInputs) -> Option<ClusterWarning> {
+fn warn_uneven_memory_limits(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
     let is_small = |node, health: &NodeHealthReport| {
         let Some(own) = health.memory_bytes_max else { return false };
         let is_much_more = |other: Option<u64>| other.is_none_or(|other| own < other - other / 4);
         // From half full, which is before the first key is evicted.
-        own / 2 < health.memory_bytes && observed.cohosted_memory_limits(node).any(is_much_more)
+        own / 2 < health.memory_bytes && observed.memory_limits_of_shard_peers(node).any(is_much_more)
     };
     let nodes = observed.nodes_matching(is_small).filter(|_| observed.is_eviction_enabled())?;
     let (names, limit) = (format_node_ids(&nodes), observed.format_lowest_limit(&nodes)?);
@@ -100,9 +105,9 @@ fn warn_uneven_memory(observed: &WarningInputs) -> Option<ClusterWarning> {
     Some(ClusterWarning { code: "uneven-memory", nodes, message, advice })
 }
 
-fn warn_no_memory_limit(observed: &WarningInputs) -> Option<ClusterWarning> {
+fn warn_no_memory_limit(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
     let is_unlimited = |node, health: &NodeHealthReport| {
-        health.memory_bytes_max.is_none() && observed.cohosted_memory_limits(node).all(|it| it.is_none())
+        health.memory_bytes_max.is_none() && observed.memory_limits_of_shard_peers(node).all(|it| it.is_none())
     };
     let nodes = observed.nodes_matching(is_unlimited).filter(|_| observed.is_eviction_enabled())?;
     let message = format!(
@@ -115,7 +120,7 @@ fn warn_no_memory_limit(observed: &WarningInputs) -> Option<ClusterWarning> {
 }
 
 /// A node derives its peers' Redis Cluster ports from their HTTP ports, by its own offset.
-fn warn_redis_cluster_port(observed: &WarningInputs) -> Option<ClusterWarning> {
+fn warn_redis_cluster_port(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
     let offset = |ports: ClientPorts| Some(i32::from(ports.redis_cluster?) - i32::from(ports.http));
     let offsets: Vec<i32> = observed.nodes.values().filter_map(|it| offset(it.ports?)).collect();
     let count = |offset: &&i32| offsets.iter().filter(|other| other == offset).count();
@@ -143,12 +148,12 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// Nodes 1 to 3, which host all shards.
-    fn three_node_inputs(policy: EvictionPolicy, nodes: [NodeHealthReport; 3]) -> WarningInputs {
+    fn three_node_inputs(policy: EvictionPolicy, nodes: [NodeHealthReport; 3]) -> ClusterWarningInputs {
         let ids = [1, 2, 3].map(NodeId);
-        WarningInputs { policy, nodes: ids.into_iter().zip(nodes).collect(), hosts: [ids.into()].into() }
+        ClusterWarningInputs { policy, nodes: ids.into_iter().zip(nodes).collect(), hosts: [ids.into()].into() }
     }
 
-    fn warning_texts(observed: &WarningInputs) -> Vec<String> {
+    fn warning_texts(observed: &ClusterWarningInputs) -> Vec<String> {
         find_warnings(observed).iter().map(|it| format!("{} {}", it.code, format_node_ids(&it.nodes))).collect()
     }
 

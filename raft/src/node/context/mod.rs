@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ use crate::sys::net::PeerAddress;
 use crate::sys::runtime::watch;
 use crate::transport::bootstrap::BootstrapClaimResponse;
 use crate::transport::frame::PeerRequestKind;
-use crate::transport::{NonMemberRequestError, PeerTransport};
+use crate::transport::{PeerTransport, RequestToNonMemberError};
 
 mod table;
 mod tasks;
@@ -33,7 +33,7 @@ pub(crate) struct NodeContext {
     /// Set after the parts exist, because its callbacks lead to them.
     transport: OnceLock<PeerTransport>,
     /// Empty until the map is known.
-    table: watch::FifoWatchSender<Arc<RoutingTable>>,
+    table: watch::LatestValueSender<Arc<RoutingTable>>,
     memory_refusal: Mutex<Option<LastOutOfMemoryRefusal>>,
 }
 
@@ -68,7 +68,7 @@ impl NodeContext {
         Arc::clone(&self.table.borrow())
     }
 
-    pub(crate) fn watch_routing_table(&self) -> watch::FifoWatchReceiver<Arc<RoutingTable>> {
+    pub(crate) fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {
         self.table.subscribe()
     }
 
@@ -94,8 +94,8 @@ impl NodeContext {
         *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn own_addresses(&self) -> NodeAddresses {
-        NodeAddresses { peer: self.config.peer_advertise.0.clone(), http: self.config.http_advertise.clone() }
+    pub(crate) fn own_addresses(&self) -> PeerAndHttpAddresses {
+        PeerAndHttpAddresses { peer: self.config.peer_advertise.0.clone(), http: self.config.http_advertise.clone() }
     }
 
     /// Returns the nodes of a group's other replicas, in order of preference.
@@ -114,12 +114,12 @@ impl NodeContext {
         let response = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, asked)
             .await
             .map_err(|_elapsed| format!("{address} did not respond in time"))?
-            .map_err(|error: NonMemberRequestError| error.to_string())?;
+            .map_err(|error: RequestToNonMemberError| error.to_string())?;
         BootstrapClaimResponse::decode(response).map_err(|error| format!("{address} sent an invalid response: {error}"))
     }
 
     /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.
-    pub(crate) async fn run_to_completion<T: Send + 'static>(
+    pub(crate) async fn run_uncancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {

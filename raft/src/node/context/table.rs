@@ -38,7 +38,7 @@ impl RoutingTable {
         self.meta.version()
     }
 
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn has_cluster_map(&self) -> bool {
         self.version() != SlotMapEpoch(0)
     }
 
@@ -60,11 +60,11 @@ impl RoutingTable {
 
     /// Whether the map lists this replica in this group: joining, staying or leaving.
     pub(crate) fn lists_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
-        self.group_record(group).is_some() && self.meta.replicas(group.shard).contains(&replica)
+        self.group_record(group).is_some() && self.meta.current_and_pending_replicas(group.shard).contains(&replica)
     }
 
     /// Returns each shard's share of [`limits::HISTORY_BYTES_MAX`].
-    pub(crate) fn history_bytes_max(&self) -> usize {
+    pub(crate) fn watch_history_bytes_per_shard(&self) -> usize {
         let data_shards = self.meta.shards().len().saturating_sub(1);
         limits::HISTORY_BYTES_MAX / data_shards.max(1)
     }
@@ -74,9 +74,9 @@ impl RoutingTable {
 mod tests {
 
     use steadfast_codec::types::{ClusterId, LogTime, NodeId};
-    use steadfast_state::entry::membership::NodeAddresses;
+    use steadfast_state::entry::membership::PeerAndHttpAddresses;
     use steadfast_state::entry::meta::{InitialClusterMap, MetaCommand};
-    use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+    use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
     use steadfast_state::machine::ShardStateMachine;
 
     use super::*;
@@ -86,12 +86,12 @@ mod tests {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
         let first = InitialClusterMap {
             cluster: ClusterId(7),
-            nodes: nodes.map(|node| (node, NodeAddresses::default())).to_vec(),
+            nodes: nodes.map(|node| (node, PeerAndHttpAddresses::default())).to_vec(),
             shards: placement::initial_placement(&nodes, shards, 3),
         };
         let commands = vec![LogCommand::Meta(MetaCommand::Bootstrap(first))];
         let mut state = ShardStateMachine::default();
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
         RoutingTable::from_map(Arc::clone(state.cluster_map()))
     }
 
@@ -99,7 +99,7 @@ mod tests {
     fn every_slot_routes_to_its_shard_in_the_map() {
         for shards in [1, 6, 256] {
             let table = table_with_shards(shards);
-            assert!(table.is_known());
+            assert!(table.has_cluster_map());
             for number in 0..Slot::COUNT {
                 let slot = Slot::new(number).expect("a slot");
                 let shard = table.shard_for_slot(slot).expect("every slot has a shard");
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn empty_routing_table_routes_nothing() {
         let table = RoutingTable::default();
-        assert!(!table.is_known());
+        assert!(!table.has_cluster_map());
         assert_eq!(table.shard_for_slot(Slot::new(0).expect("a slot")), None);
         assert_eq!(table.shard_record(ShardId::META), None);
     }

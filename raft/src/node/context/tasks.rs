@@ -11,7 +11,7 @@ pub(crate) struct BackgroundTasks {
     running: Mutex<Vec<Task<()>>>,
     stopping: AtomicBool,
     removed: AtomicBool,
-    failure: watch::FifoWatchSender<Option<String>>,
+    failure: watch::LatestValueSender<Option<String>>,
 }
 
 impl BackgroundTasks {
@@ -24,8 +24,8 @@ impl BackgroundTasks {
     /// Drops finished tasks, and fails the node if one has panicked.
     pub(crate) fn reap_finished(&self) {
         let mut running = self.lock_running();
-        if let Some(why) = runtime::reap_finished_tasks(&mut running) {
-            self.fail(format!("a background task has exited: {why}"));
+        if let Some(why) = runtime::reap_tasks_returning_panic(&mut running) {
+            self.signal_fatal_node_error(format!("a background task has exited: {why}"));
         }
     }
 
@@ -42,18 +42,18 @@ impl BackgroundTasks {
     }
 
     /// Records a fatal error. The first one is kept.
-    pub(crate) fn fail(&self, why: String) {
+    pub(crate) fn signal_fatal_node_error(&self, why: String) {
         tracing::error!(why, "this node must stop");
         self.set_exit_reason(why);
     }
 
     /// Ends the node without an error, because it was removed from the cluster.
-    pub(crate) fn set_removed(&self, why: String) {
+    pub(crate) fn signal_removed_from_cluster(&self, why: String) {
         self.removed.store(true, Ordering::SeqCst);
         self.set_exit_reason(why);
     }
 
-    pub(crate) fn is_removed(&self) -> bool {
+    pub(crate) fn is_node_removed_from_cluster(&self) -> bool {
         self.removed.load(Ordering::SeqCst)
     }
 
@@ -65,7 +65,7 @@ impl BackgroundTasks {
         });
     }
 
-    pub(crate) fn watch_failure(&self) -> watch::FifoWatchReceiver<Option<String>> {
+    pub(crate) fn watch_failure(&self) -> watch::LatestValueReceiver<Option<String>> {
         self.failure.subscribe()
     }
 

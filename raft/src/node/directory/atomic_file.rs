@@ -109,7 +109,7 @@ impl AtomicFileFormat {
         Bytes::from_bytes(rest).map(|body| Some((found, body))).map_err(damaged)
     }
 
-    /// Replaces the file, durably. A transient error ([`crate::sys::disk::is_transient`]) has changed nothing; after
+    /// Replaces the file, durably. A transient error ([`crate::sys::disk::is_disk_full_or_out_of_fds`]) has changed nothing; after
     /// any other, either version may be on disk, so the node must stop.
     pub(crate) fn replace(self, disk: &dyn Disk, directory: &Path, body: &[u8]) -> io::Result<()> {
         let path = directory.join(self.name);

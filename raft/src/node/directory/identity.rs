@@ -33,10 +33,10 @@ use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, Encode, MILLIS3
 
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::node::build_release;
-use crate::sys::disk::{Disk, is_transient};
+use crate::sys::disk::{Disk, is_disk_full_or_out_of_fds};
 use crate::transport::boots::BootChain;
 use crate::transport::bootstrap::BootstrapClaim;
-use crate::transport::hello::ClusterMemberId;
+use crate::transport::hello::ClusterAndNodeId;
 
 const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of a directory that the first release can read.
@@ -45,14 +45,14 @@ const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty dire
 
 #[derive(Debug)]
 pub(crate) enum NewOrExistingIdentity {
-    /// Call [`DirectoryIdentity::generate`], then [`DirectoryIdentity::persist_new`] once the log exists.
+    /// Call [`DataDirIdentityFile::generate`], then [`DataDirIdentityFile::persist_new`] once the log exists.
     New,
-    /// Call [`DirectoryIdentity::record_boot`] before anything else.
-    Existing(Box<DirectoryIdentity>),
+    /// Call [`DataDirIdentityFile::record_boot`] before anything else.
+    Existing(Box<DataDirIdentityFile>),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct DirectoryIdentity {
+pub(crate) struct DataDirIdentityFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     contents: IdentityFileContents,
@@ -69,7 +69,7 @@ struct IdentityFileContents {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DirectoryClaimOutcome {
+pub(crate) enum BootstrapClaimOutcome {
     /// It was taken, and is durable.
     New,
     AlreadyHeld,
@@ -77,7 +77,7 @@ pub(crate) enum DirectoryClaimOutcome {
 
 /// Why a claim was not taken, or not released.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectoryClaimError {
+pub(crate) enum BootstrapClaimError {
     #[error(
         "this node is already {node} of cluster {cluster}; to use it elsewhere, stop it and start \
          it on an empty directory"
@@ -94,9 +94,9 @@ pub(crate) enum DirectoryClaimError {
     Io(io::Error),
 }
 
-impl From<io::Error> for DirectoryClaimError {
+impl From<io::Error> for BootstrapClaimError {
     fn from(error: io::Error) -> Self {
-        if is_transient(&error) { Self::DiskFull(error) } else { Self::Io(error) }
+        if is_disk_full_or_out_of_fds(&error) { Self::DiskFull(error) } else { Self::Io(error) }
     }
 }
 
@@ -108,12 +108,12 @@ pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<NewOrE
         Ok(IdentityFileContents { required_release: needed, .. }) if build < needed => {
             Err(AtomicFileError::NewerRelease { path: file, needed, build })
         }
-        Ok(contents) => Ok(NewOrExistingIdentity::Existing(Box::new(DirectoryIdentity { disk, path, contents }))),
+        Ok(contents) => Ok(NewOrExistingIdentity::Existing(Box::new(DataDirIdentityFile { disk, path, contents }))),
         Err(malformed) => Err(AtomicFileError::Damaged { path: file, malformed, advice: DAMAGE_ADVICE }),
     }
 }
 
-impl DirectoryIdentity {
+impl DataDirIdentityFile {
     /// Generates the identity of a new directory that grants leases of `lease`, in memory.
     pub(crate) fn generate(disk: Arc<dyn Disk>, path: PathBuf, lease: Duration, random: &mut impl Rng) -> Self {
         let directory = DirectoryId(random.random());
@@ -141,8 +141,8 @@ impl DirectoryIdentity {
         self.contents.lease
     }
 
-    /// Lowers the recorded lease. Call it once [`DirectoryIdentity::longest_lease`] has passed since this start.
-    pub(crate) fn forget_longer_leases(&mut self, lease: Duration) -> io::Result<()> {
+    /// Lowers the recorded lease. Call it once [`DataDirIdentityFile::longest_lease`] has passed since this start.
+    pub(crate) fn lower_recorded_lease_duration(&mut self, lease: Duration) -> io::Result<()> {
         if self.contents.lease <= lease {
             return Ok(());
         }
@@ -153,21 +153,21 @@ impl DirectoryIdentity {
     pub(crate) fn accept_claim(
         &mut self,
         claim: &BootstrapClaim,
-    ) -> Result<DirectoryClaimOutcome, DirectoryClaimError> {
+    ) -> Result<BootstrapClaimOutcome, BootstrapClaimError> {
         match &self.contents.claim {
-            Some(held) if held == claim || held.is_same_join(claim) => Ok(DirectoryClaimOutcome::AlreadyHeld),
+            Some(held) if held == claim || held.is_same_join(claim) => Ok(BootstrapClaimOutcome::AlreadyHeld),
             Some(held) => Err(already_claimed_error(held)),
             None => {
                 // The cluster may use all of this release by now.
                 let (claim, required_release) = (Some(claim.clone()), build_release());
                 self.persist_and_replace(IdentityFileContents { claim, required_release, ..self.contents.clone() })?;
-                Ok(DirectoryClaimOutcome::New)
+                Ok(BootstrapClaimOutcome::New)
             }
         }
     }
 
     /// Forgets a claim of `cluster`, durably. The caller makes sure that no Raft state exists.
-    pub(crate) fn release_claim(&mut self, cluster: ClusterId) -> Result<(), DirectoryClaimError> {
+    pub(crate) fn release_claim(&mut self, cluster: ClusterId) -> Result<(), BootstrapClaimError> {
         match &self.contents.claim {
             None => Ok(()),
             Some(held) if held.cluster != cluster => Err(already_claimed_error(held)),
@@ -179,7 +179,7 @@ impl DirectoryIdentity {
     }
 
     /// Notes, durably, that no release before `needed` can read what the directory will hold.
-    pub(crate) fn require_release(&mut self, needed: ReleaseVersion) -> io::Result<()> {
+    pub(crate) fn persist_min_required_release(&mut self, needed: ReleaseVersion) -> io::Result<()> {
         if needed <= self.contents.required_release {
             return Ok(());
         }
@@ -203,9 +203,9 @@ impl DirectoryIdentity {
     }
 
     /// Returns the cluster and node id, if any.
-    pub(crate) fn member(&self) -> Option<ClusterMemberId> {
+    pub(crate) fn member(&self) -> Option<ClusterAndNodeId> {
         let claim = self.contents.claim.as_ref()?;
-        Some(ClusterMemberId { cluster: claim.cluster, node: claim.node })
+        Some(ClusterAndNodeId { cluster: claim.cluster, node: claim.node })
     }
 
     fn persist_and_replace(&mut self, known: IdentityFileContents) -> io::Result<()> {
@@ -220,8 +220,8 @@ impl DirectoryIdentity {
     }
 }
 
-fn already_claimed_error(held: &BootstrapClaim) -> DirectoryClaimError {
-    DirectoryClaimError::AlreadyClaimed { node: held.node, cluster: held.cluster }
+fn already_claimed_error(held: &BootstrapClaim) -> BootstrapClaimError {
+    BootstrapClaimError::AlreadyClaimed { node: held.node, cluster: held.cluster }
 }
 
 impl IdentityFileContents {
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::sys::disk::SimDisk;
     use crate::sys::net::PeerAddress;
-    use crate::transport::boots::{BootChainLookupResult, BootRecord};
+    use crate::transport::boots::{BootChainLookupResult, BootNumberAndNonce};
 
     const DIRECTORY: &str = "/data";
     const LEASE: Duration = Duration::from_millis(600);
@@ -275,10 +275,10 @@ mod tests {
         Arc::new(disk)
     }
 
-    fn create_identity(disk: &Arc<SimDisk>, seed: u64) -> DirectoryIdentity {
+    fn create_identity(disk: &Arc<SimDisk>, seed: u64) -> DataDirIdentityFile {
         assert!(matches!(read_from_disk(disk), Ok(NewOrExistingIdentity::New)));
         let random = &mut StdRng::seed_from_u64(seed);
-        let identity = DirectoryIdentity::generate(Arc::<SimDisk>::clone(disk), test_dir(), LEASE, random);
+        let identity = DataDirIdentityFile::generate(Arc::<SimDisk>::clone(disk), test_dir(), LEASE, random);
         identity.persist_new().unwrap();
         identity
     }
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn reopen_identity(disk: &Arc<SimDisk>) -> DirectoryIdentity {
+    fn reopen_identity(disk: &Arc<SimDisk>) -> DataDirIdentityFile {
         match read_from_disk(disk).unwrap() {
             NewOrExistingIdentity::New => panic!("there is an identity"),
             NewOrExistingIdentity::Existing(identity) => *identity,
@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(identity.current_boot(), BootNumber(2));
         assert_eq!(identity.boots().find_boot(start), BootChainLookupResult::Same);
         assert_eq!(
-            identity.boots().find_boot(BootRecord { nonce: 0, ..identity.boots().last_boot() }),
+            identity.boots().find_boot(BootNumberAndNonce { nonce: 0, ..identity.boots().last_boot() }),
             BootChainLookupResult::OtherNonce
         );
     }
@@ -331,7 +331,7 @@ mod tests {
         };
         assert_eq!(start(LEASE / 2).longest_lease(), LEASE);
         assert_eq!(start(LEASE / 3).longest_lease(), LEASE, "the first may not be over yet");
-        start(LEASE / 3).forget_longer_leases(LEASE / 3).unwrap();
+        start(LEASE / 3).lower_recorded_lease_duration(LEASE / 3).unwrap();
         assert_eq!(start(LEASE / 3).longest_lease(), LEASE / 3);
         assert_eq!(start(LEASE * 2).longest_lease(), LEASE * 2);
     }
@@ -341,15 +341,15 @@ mod tests {
         let disk = sim_disk(2);
         let mut identity = create_identity(&disk, 1);
         assert_eq!(identity.member(), None);
-        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), DirectoryClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), BootstrapClaimOutcome::New);
         disk.power_cut();
         let mut identity = reopen_identity(&disk);
-        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), DirectoryClaimOutcome::AlreadyHeld);
+        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), BootstrapClaimOutcome::AlreadyHeld);
         for other in [test_claim(8, 2), test_claim(7, 1), BootstrapClaim { nodes: Vec::new(), ..test_claim(7, 2) }] {
             let error = identity.accept_claim(&other).unwrap_err();
-            assert!(matches!(error, DirectoryClaimError::AlreadyClaimed { .. }), "{error}");
+            assert!(matches!(error, BootstrapClaimError::AlreadyClaimed { .. }), "{error}");
         }
-        let member = ClusterMemberId { cluster: ClusterId(7), node: NodeId(2) };
+        let member = ClusterAndNodeId { cluster: ClusterId(7), node: NodeId(2) };
         assert_eq!(identity.member(), Some(member));
         assert_eq!(identity.current_claim(), Some(&test_claim(7, 2)));
     }
@@ -360,8 +360,8 @@ mod tests {
         let mut identity = create_identity(&disk, 1);
         let joins = BootstrapClaim { shards: 0, replicas: 0, ..test_claim(7, 4) };
         let later = BootstrapClaim { nodes: joins.nodes[..1].to_vec(), ..joins.clone() };
-        assert_eq!(identity.accept_claim(&joins).unwrap(), DirectoryClaimOutcome::New);
-        assert_eq!(identity.accept_claim(&later).unwrap(), DirectoryClaimOutcome::AlreadyHeld);
+        assert_eq!(identity.accept_claim(&joins).unwrap(), BootstrapClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&later).unwrap(), BootstrapClaimOutcome::AlreadyHeld);
         assert!(identity.accept_claim(&BootstrapClaim { node: NodeId(5), ..joins }).is_err());
         assert!(identity.accept_claim(&test_claim(7, 4)).is_err(), "nobody is founded with it");
     }
@@ -372,13 +372,13 @@ mod tests {
         let mut identity = create_identity(&disk, 1);
         identity.release_claim(ClusterId(7)).unwrap();
         identity.accept_claim(&test_claim(7, 2)).unwrap();
-        assert!(matches!(identity.release_claim(ClusterId(8)), Err(DirectoryClaimError::AlreadyClaimed { .. })));
+        assert!(matches!(identity.release_claim(ClusterId(8)), Err(BootstrapClaimError::AlreadyClaimed { .. })));
         assert!(identity.member().is_some());
         identity.release_claim(ClusterId(7)).unwrap();
         disk.power_cut();
         let mut identity = reopen_identity(&disk);
         assert_eq!(identity.member(), None);
-        assert_eq!(identity.accept_claim(&test_claim(8, 1)).unwrap(), DirectoryClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&test_claim(8, 1)).unwrap(), BootstrapClaimOutcome::New);
     }
 
     #[test]
@@ -403,7 +403,7 @@ mod tests {
         let disk = sim_disk(4);
         let mut identity = create_identity(&disk, 1);
         disk.fail_next_sync();
-        assert!(matches!(identity.accept_claim(&test_claim(7, 2)), Err(DirectoryClaimError::Io(_))));
+        assert!(matches!(identity.accept_claim(&test_claim(7, 2)), Err(BootstrapClaimError::Io(_))));
         assert_eq!(identity.member(), None);
     }
 
@@ -440,7 +440,7 @@ mod tests {
         ];
         assert_eq!(file_bytes_hex(&disk), expected.concat());
         assert_eq!(reopen_identity(&disk).contents, known);
-        identity.require_release(ReleaseVersion::V0_2).unwrap();
+        identity.persist_min_required_release(ReleaseVersion::V0_2).unwrap();
         let mut later = expected;
         (later[1], later[2]) = ("0003", "00000062");
         (*later.last_mut().unwrap()) = "00000002"; // the release that reads all
@@ -465,10 +465,10 @@ mod tests {
         assert_eq!(identity.contents.format_version(), FIRST_VERSION, "the first release can still read it");
         identity.accept_claim(&test_claim(7, 2)).unwrap();
         assert_eq!(reopen_identity(&disk).contents.required_release, build_release());
-        identity.require_release(ReleaseVersion::FIRST).unwrap();
+        identity.persist_min_required_release(ReleaseVersion::FIRST).unwrap();
         assert_eq!(reopen_identity(&disk).contents.required_release, build_release(), "what is there stays");
         let next = ReleaseVersion { major: u16::MAX, minor: 1 };
-        identity.require_release(next).unwrap();
+        identity.persist_min_required_release(next).unwrap();
         let error = read_from_disk(&disk).unwrap_err();
         assert!(matches!(error, AtomicFileError::NewerRelease { needed, .. } if needed == next), "{error:?}");
         let text = error.to_string();

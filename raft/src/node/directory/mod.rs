@@ -22,15 +22,15 @@ use std::time::Duration;
 use rand::Rng;
 use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, WalSequence};
 
-use self::identity::{DirectoryClaimError, DirectoryClaimOutcome, DirectoryIdentity, NewOrExistingIdentity};
+use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, NewOrExistingIdentity};
 use self::peer_history::PersistedPeerBoots;
 use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
 use crate::sys::clock::Clock;
-use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_transient};
+use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full_or_out_of_fds};
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::BootstrapClaim;
 use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
+use crate::transport::hello::{ClusterAndNodeId, HandshakeInfo};
 use crate::transport::refusal::ConnectionRefusal;
 use crate::wal::{self, Wal, WalConfig, WalDirectoryAndIdentity, WalOpenMode, WalWriter};
 
@@ -53,7 +53,7 @@ pub(crate) struct DataDirectory {
     zone: String,
     /// The lease this process grants a leader with each accepted message.
     lease: Duration,
-    identity: Mutex<DirectoryIdentity>,
+    identity: Mutex<DataDirIdentityFile>,
     /// The node id in `identity`, or 0. Every request reads it, so it is kept outside the lock.
     node: AtomicU32,
     peer_history: Mutex<PersistedPeerBoots>,
@@ -115,7 +115,7 @@ fn open_identity_and_wal(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
     random: &mut impl Rng,
-) -> Result<(DirectoryIdentity, Wal, WalWriter), NodeStartError> {
+) -> Result<(DataDirIdentityFile, Wal, WalWriter), NodeStartError> {
     let path = &config.data;
     let log = path.join("log");
     let settings = &config.settings;
@@ -124,7 +124,7 @@ fn open_identity_and_wal(
         segments_max: settings.segments_max,
         memory_bytes_max: settings.log_memory_bytes_max,
     };
-    let open_log = |identity: &DirectoryIdentity, start| {
+    let open_log = |identity: &DataDirIdentityFile, start| {
         let (disk, directory) = (Arc::clone(disk), log.clone());
         let (id, boot) = (identity.directory_id(), identity.current_boot());
         wal::open_wal(&WalDirectoryAndIdentity { disk, directory, id, boot }, start, wal_config).map_err(to_start_error)
@@ -135,7 +135,7 @@ fn open_identity_and_wal(
     reserve::free_reserve(&**disk, path).map_err(|error| directory_io_error(path, "its reserve", &error))?;
     match opened {
         NewOrExistingIdentity::New => {
-            let identity = DirectoryIdentity::generate(Arc::clone(disk), path.clone(), lease, random);
+            let identity = DataDirIdentityFile::generate(Arc::clone(disk), path.clone(), lease, random);
             disk.create_dir_all(&log).map_err(|error| directory_io_error(path, "its log", &error))?;
             let (wal, writer) = open_log(&identity, WalOpenMode::Create)?;
             disk.sync_dir(path).map_err(unwritten)?;
@@ -183,7 +183,7 @@ fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartEr
 
 impl DataDirectory {
     /// Returns the cluster and node id, if any.
-    pub(crate) fn member(&self) -> Option<ClusterMemberId> {
+    pub(crate) fn member(&self) -> Option<ClusterAndNodeId> {
         self.lock_identity().member()
     }
 
@@ -201,7 +201,7 @@ impl DataDirectory {
     pub(crate) async fn accept_claim(
         self: &Arc<Self>,
         claim: BootstrapClaim,
-    ) -> Result<DirectoryClaimOutcome, DirectoryClaimError> {
+    ) -> Result<BootstrapClaimOutcome, BootstrapClaimError> {
         let claiming = self.run_disk_write(move |directory| {
             if directory.current_claim().is_none() {
                 directory.lock_peer_history().forget_all();
@@ -213,15 +213,16 @@ impl DataDirectory {
     }
 
     /// Forgets a claim, durably, if no Raft state was made under it.
-    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), DirectoryClaimError> {
+    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), BootstrapClaimError> {
         let releasing =
             self.run_disk_write(move |directory| directory.change_identity(|identity| identity.release_claim(cluster)));
         releasing.await
     }
 
     /// Notes, durably, that no release before `needed` can read what the directory will hold.
-    pub(crate) async fn require_release(self: &Arc<Self>, needed: ReleaseVersion) -> io::Result<()> {
-        let noting = move |directory: &Self| directory.change_identity(|identity| identity.require_release(needed));
+    pub(crate) async fn persist_min_required_release(self: &Arc<Self>, needed: ReleaseVersion) -> io::Result<()> {
+        let noting =
+            move |directory: &Self| directory.change_identity(|identity| identity.persist_min_required_release(needed));
         self.run_disk_write(noting).await
     }
 
@@ -231,11 +232,11 @@ impl DataDirectory {
     }
 
     /// Forgets earlier starts' leases once they have expired. A full disk only delays that.
-    pub(crate) async fn expire_earlier_leases(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) async fn wait_out_previous_boot_lease(self: &Arc<Self>) -> io::Result<()> {
         tokio::time::sleep(self.longest_lease()).await;
         let forgetting = self.run_disk_write(|directory| {
             let lease = directory.lease;
-            directory.change_identity(|identity| identity.forget_longer_leases(lease))
+            directory.change_identity(|identity| identity.lower_recorded_lease_duration(lease))
         });
         forgetting.await.or_else(ignore_transient_error)
     }
@@ -296,12 +297,12 @@ impl DataDirectory {
     }
 
     /// Fails if the peer must not go on.
-    pub(crate) fn record_peer_exchange(
+    pub(crate) fn verify_and_record_peer_status(
         &self,
         node: NodeId,
         exchange: &PeerStatusMessage,
     ) -> Result<(), ConnectionRefusal> {
-        self.lock_peer_history().record_exchange(node, exchange)
+        self.lock_peer_history().verify_and_record_peer_status(node, exchange)
     }
 
     /// Remembers that a peer lost entries that it had acknowledged.
@@ -359,7 +360,7 @@ impl DataDirectory {
             drop(turn);
             done
         };
-        self.disk.blocking_thread().run(working).await
+        self.disk.io_thread_mode().run(working).await
     }
 
     pub(crate) fn disk_and_path(&self) -> (&dyn Disk, &Path) {
@@ -367,7 +368,7 @@ impl DataDirectory {
     }
 
     /// Changes the identity. The change becomes visible once it is durable.
-    fn change_identity<T, E>(&self, change: impl FnOnce(&mut DirectoryIdentity) -> Result<T, E>) -> Result<T, E> {
+    fn change_identity<T, E>(&self, change: impl FnOnce(&mut DataDirIdentityFile) -> Result<T, E>) -> Result<T, E> {
         let mut identity = self.lock_identity().clone();
         let changed = change(&mut identity)?;
         let mut current = self.lock_identity();
@@ -376,7 +377,7 @@ impl DataDirectory {
         Ok(changed)
     }
 
-    fn lock_identity(&self) -> MutexGuard<'_, DirectoryIdentity> {
+    fn lock_identity(&self) -> MutexGuard<'_, DataDirIdentityFile> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -385,11 +386,11 @@ impl DataDirectory {
     }
 }
 
-fn node_id_or_zero(identity: &DirectoryIdentity) -> u32 {
+fn node_id_or_zero(identity: &DataDirIdentityFile) -> u32 {
     identity.member().map_or(0, |member| member.node.0)
 }
 
 /// Ignores a transient error, which has changed nothing on disk.
 fn ignore_transient_error(error: io::Error) -> io::Result<()> {
-    if is_transient(&error) { Ok(()) } else { Err(error) }
+    if is_disk_full_or_out_of_fds(&error) { Ok(()) } else { Err(error) }
 }

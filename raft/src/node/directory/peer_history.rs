@@ -26,7 +26,7 @@ use steadfast_codec::{Decode, DecodeError, Encode, layout};
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::mutant::Mutant;
 use crate::sys::disk::Disk;
-use crate::transport::boots::{BootChainLookupResult, BootRecord};
+use crate::transport::boots::{BootChainLookupResult, BootNumberAndNonce};
 use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::hello::HandshakeInfo;
 use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
@@ -48,7 +48,7 @@ pub(crate) struct PersistedPeerBoots {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PeerBootAndSyncRecord {
     directory: DirectoryId,
-    start: BootRecord,
+    start: BootNumberAndNonce,
     /// Never decreases.
     synced: WalSequence,
 }
@@ -78,7 +78,7 @@ impl PersistedPeerBoots {
     }
 
     /// Fails if the peer must not go on.
-    pub(crate) fn record_exchange(
+    pub(crate) fn verify_and_record_peer_status(
         &mut self,
         node: NodeId,
         exchange: &PeerStatusMessage,
@@ -220,7 +220,7 @@ mod tests {
     use crate::sys::disk::SimDisk;
     use crate::sys::net::PeerAddress;
     use crate::transport::boots::BootChain;
-    use crate::transport::hello::ClusterMemberId;
+    use crate::transport::hello::ClusterAndNodeId;
 
     const NODE: NodeId = NodeId(2);
 
@@ -229,7 +229,7 @@ mod tests {
         let mut boots = BootChain::with_first_boot(directory, nonces[0]);
         nonces[1..].iter().for_each(|nonce| boots.add_boot(*nonce));
         HandshakeInfo {
-            member: Some(ClusterMemberId { cluster: ClusterId(1), node: NODE }),
+            member: Some(ClusterAndNodeId { cluster: ClusterId(1), node: NODE }),
             directory,
             boots,
             recovered: WalSequence(recovered),
@@ -325,8 +325,8 @@ mod tests {
         let mut memory = sample_history();
         let boot = peer_handshake(5, &[10, 11, 12], 40, 0).current_boot();
         let exchange = |synced| PeerStatusMessage { boot, synced: WalSequence(synced), ..PeerStatusMessage::default() };
-        memory.record_exchange(NODE, &exchange(200)).unwrap();
-        memory.record_exchange(NODE, &exchange(150)).unwrap();
+        memory.verify_and_record_peer_status(NODE, &exchange(200)).unwrap();
+        memory.verify_and_record_peer_status(NODE, &exchange(150)).unwrap();
         let restarted = |recovered| peer_handshake(5, &[10, 11, 12, 13], recovered, recovered);
         assert_eq!(memory.check_handshake(&restarted(199)).unwrap_err().code, ConnectionRefusalCode::LostLog);
         assert_eq!(memory.check_handshake(&restarted(200)), Ok(()));
@@ -334,8 +334,14 @@ mod tests {
         memory.record_handshake(&peer_handshake(5, &[10, 11, 12, 13], 200, 100));
         let restarted = peer_handshake(5, &[10, 11, 12, 13, 14], 199, 199);
         assert_eq!(memory.check_handshake(&restarted).unwrap_err().code, ConnectionRefusalCode::LostLog);
-        assert_eq!(memory.record_exchange(NODE, &exchange(300)).unwrap_err().code, ConnectionRefusalCode::OldBoot);
-        assert_eq!(memory.record_exchange(NodeId(9), &exchange(1)).unwrap_err().code, ConnectionRefusalCode::Stranger);
+        assert_eq!(
+            memory.verify_and_record_peer_status(NODE, &exchange(300)).unwrap_err().code,
+            ConnectionRefusalCode::OldBoot
+        );
+        assert_eq!(
+            memory.verify_and_record_peer_status(NodeId(9), &exchange(1)).unwrap_err().code,
+            ConnectionRefusalCode::Stranger
+        );
     }
 
     #[test]
@@ -343,10 +349,13 @@ mod tests {
         let mut memory = sample_history();
         let boot = peer_handshake(5, &[10, 11, 12], 40, 0).current_boot();
         let exchange = PeerStatusMessage { boot, synced: WalSequence(900), ..PeerStatusMessage::default() };
-        memory.record_exchange(NODE, &exchange).unwrap();
+        memory.verify_and_record_peer_status(NODE, &exchange).unwrap();
         memory.mark_lost_data(NODE);
         assert!(memory.take_unsaved().is_some(), "a restart of this node does not forgive it");
-        assert_eq!(memory.record_exchange(NODE, &exchange).unwrap_err().code, ConnectionRefusalCode::LostLog);
+        assert_eq!(
+            memory.verify_and_record_peer_status(NODE, &exchange).unwrap_err().code,
+            ConnectionRefusalCode::LostLog
+        );
         for boots in [&[10, 11, 12][..], &[10, 11, 12, 13]] {
             let presented = peer_handshake(5, boots, 1_000_000, 1_000_000);
             assert_eq!(memory.check_handshake(&presented).unwrap_err().code, ConnectionRefusalCode::LostLog);

@@ -10,7 +10,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::sys::disk::{Disk, is_disk_full, is_transient};
+use crate::sys::disk::{Disk, is_disk_full, is_disk_full_or_out_of_fds};
 
 const RESERVE_FILE: &str = "reserve";
 /// What stays reserved while the replicas are opened.
@@ -29,7 +29,7 @@ pub(super) fn free_reserve(disk: &dyn Disk, directory: &Path) -> io::Result<()> 
 /// Grows the reserve to `bytes`, or as far as the disk allows. Returns whether it has that size.
 pub(super) fn grow_reserve(disk: &dyn Disk, directory: &Path, bytes: u64) -> io::Result<bool> {
     match try_allocate(disk, &directory.join(RESERVE_FILE), bytes) {
-        Err(error) if is_transient(&error) => Ok(false),
+        Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(false),
         grown => grown,
     }
 }

@@ -14,13 +14,13 @@ use crate::node::NodeStartError;
 use crate::replica::snapshots::OfflineReplica;
 use crate::snapshot::SledSnapshotStore;
 use crate::sys::disk::{Disk, DiskFile, WriteProtectedDisk};
-use crate::transport::hello::ClusterMemberId;
+use crate::transport::hello::ClusterAndNodeId;
 use crate::wal::ReadOnlyWal;
 
 #[derive(Debug)]
 pub struct OfflineDataDirectory {
     path: PathBuf,
-    member: ClusterMemberId,
+    member: ClusterAndNodeId,
     log: ReadOnlyWal,
     snapshots: SledSnapshotStore,
     /// Keeps the node from starting meanwhile. A copy may lack the file.
@@ -62,7 +62,7 @@ impl OfflineDataDirectory {
         Ok(Self { path: path.to_owned(), member, log, snapshots, _lock: lock })
     }
 
-    pub fn member(&self) -> ClusterMemberId {
+    pub fn member(&self) -> ClusterAndNodeId {
         self.member
     }
 
@@ -76,7 +76,7 @@ impl OfflineDataDirectory {
     }
 
     /// Returns each replica's last committed and last stored log position.
-    fn replica_log_extents(&self) -> Result<Vec<(GroupId, LogExtent)>, NodeStartError> {
+    fn committed_and_last_positions(&self) -> Result<Vec<(GroupId, LogExtent)>, NodeStartError> {
         let mut reaches = Vec::new();
         for group in self.log.group_ids() {
             let certain = OfflineReplica::last_committed(&self.snapshots, &self.log, group);
@@ -99,7 +99,7 @@ pub fn most_advanced_replicas(
 ) -> Result<BTreeMap<ShardId, (GroupId, &OfflineDataDirectory)>, NodeStartError> {
     let mut best: BTreeMap<ShardId, (GroupId, LogExtent, &OfflineDataDirectory)> = BTreeMap::new();
     for node in nodes {
-        for (group, reach) in node.replica_log_extents()? {
+        for (group, reach) in node.committed_and_last_positions()? {
             let before = best.get(&group.shard).map(|(group, reach, _)| (*group, *reach));
             if before < Some((group, reach)) {
                 best.insert(group.shard, (group, reach, node));

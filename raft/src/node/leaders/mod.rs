@@ -28,7 +28,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::policy::{
-    LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, LocalLeaderView, PlannedLeaderTransfer,
+    LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, LeaderTenureAndFollowers,
+    PlannedLeaderTransfer,
 };
 use super::context::NodeContext;
 use super::replicas::LocalReplicas;
@@ -161,7 +162,7 @@ impl LeaderBalancer {
     }
 
     /// Notes that the process of a peer seems to be gone.
-    pub(crate) fn on_peer_lost(&self, node: NodeId) {
+    pub(crate) fn notify_shards_of_lost_leader(&self, node: NodeId) {
         for shard in self.replicas.all() {
             if shard.leadership().leader.is_some_and(|leader| leader.node() == node) {
                 shard.notify_leader_lost();
@@ -211,7 +212,7 @@ impl LeaderBalancer {
     /// Returns the groups and the nodes of their replicas, in the order in which they should lead.
     fn preferred_leaders(&self) -> Vec<(GroupId, Vec<NodeId>)> {
         let table = self.ctx.routing_table();
-        if table.is_known() {
+        if table.has_cluster_map() {
             let nodes = |record: &ShardRecord| record.replicas.iter().map(|replica| replica.node()).collect();
             let records = table.cluster_map().shards().values();
             return records.map(|record| (record.group, nodes(record))).collect();
@@ -272,10 +273,10 @@ impl LeaderBalancer {
 }
 
 /// Returns what the leader here knows of its shard, if the replica here leads.
-fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<LocalLeaderView> {
+fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<LeaderTenureAndFollowers> {
     let followers = shard.followers().filter(|_| shard.is_leader())?;
     let able = followers.iter().filter(|it| it.is_voter && shard.is_follower_responsive(it));
-    Some(LocalLeaderView {
+    Some(LeaderTenureAndFollowers {
         leading_for,
         joint: 1 < shard.voter_sets().len(),
         followers: able.map(|it| (it.replica.node(), it.is_caught_up())).collect(),

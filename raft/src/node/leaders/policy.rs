@@ -57,14 +57,14 @@ pub(super) struct LeaderBalancerShardInput {
     /// Who leads it, as far as is known here.
     pub(super) leader: Option<NodeId>,
     /// What its leader knows of it, if that is this node.
-    pub(super) leader_view: Option<LocalLeaderView>,
+    pub(super) leader_view: Option<LeaderTenureAndFollowers>,
     /// Transfers of the last [`limits::TRANSFERS_WINDOW`].
     pub(super) transfers: usize,
     pub(super) is_operator_choice: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LocalLeaderView {
+pub(super) struct LeaderTenureAndFollowers {
     pub(super) leading_for: Duration,
     /// Whether the voters are being changed.
     pub(super) joint: bool,

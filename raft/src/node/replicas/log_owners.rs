@@ -57,7 +57,7 @@ layout!(struct LogOwnerReplica { replica, is_retired });
 
 /// Whose log a replica finds when it is about to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LogOwnership {
+enum LogOwnerRelativeAge {
     /// Its own log, or none yet.
     Own,
     /// An earlier replica's log.
@@ -79,13 +79,13 @@ impl LogOwnerReplicaByGroup {
         Ok(Self { owners, opening: BTreeSet::new() })
     }
 
-    fn ownership(&self, group: GroupId, replica: ReplicaId) -> LogOwnership {
+    fn ownership(&self, group: GroupId, replica: ReplicaId) -> LogOwnerRelativeAge {
         match self.owners.get(&group) {
             // A directory of a build without this file holds first replicas alone.
-            None => LogOwnership::Own,
-            Some(held) if held.replica < replica => LogOwnership::Older,
-            Some(held) if held.replica == replica && !held.is_retired => LogOwnership::Own,
-            Some(_) => LogOwnership::Newer,
+            None => LogOwnerRelativeAge::Own,
+            Some(held) if held.replica < replica => LogOwnerRelativeAge::Older,
+            Some(held) if held.replica == replica && !held.is_retired => LogOwnerRelativeAge::Own,
+            Some(_) => LogOwnerRelativeAge::Newer,
         }
     }
 
@@ -96,13 +96,13 @@ impl LogOwnerReplicaByGroup {
 
 impl LocalReplicas {
     /// Ensures that the group's log and snapshots are `replica`'s or empty, and protects them until
-    /// [`Self::finish_opening`]. `false`: they are a later replica's, so the map is stale.
-    pub(crate) async fn begin_opening(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
+    /// [`Self::clear_opening_mark`]. `false`: they are a later replica's, so the map is stale.
+    pub(crate) async fn try_claim_log_for_replica(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
         let mut log_owners = self.log_owners.lock().await;
         match log_owners.ownership(group, replica) {
-            LogOwnership::Own => {}
-            LogOwnership::Older => self.erase_group_data(&mut log_owners, group).await?,
-            LogOwnership::Newer => return Ok(false),
+            LogOwnerRelativeAge::Own => {}
+            LogOwnerRelativeAge::Older => self.erase_group_data(&mut log_owners, group).await?,
+            LogOwnerRelativeAge::Newer => return Ok(false),
         }
         let held = LogOwnerReplica { replica, is_retired: false };
         self.set_log_owner(&mut log_owners, group, held).await?;
@@ -131,7 +131,7 @@ impl LocalReplicas {
         Ok(())
     }
 
-    pub(crate) async fn finish_opening(&self, group: GroupId) {
+    pub(crate) async fn clear_opening_mark(&self, group: GroupId) {
         self.log_owners.lock().await.opening.remove(&group);
     }
 
@@ -165,7 +165,7 @@ impl LocalReplicas {
     async fn has_stored_data(&self, group: GroupId) -> io::Result<bool> {
         let state = self.ctx.directory.wal().group_log(group).state();
         let store = Arc::clone(&self.ctx.io.snapshots);
-        let listed = store.blocking_thread().run(move || store.list(group)).await?;
+        let listed = store.io_thread_mode().run(move || store.list(group)).await?;
         Ok(state.last.is_some() || state.purged.is_some() || !listed.is_empty())
     }
 
@@ -180,7 +180,7 @@ impl LocalReplicas {
         // The log first: without it the snapshots are only what was committed long ago.
         self.ctx.directory.wal().drop_group(group).await?;
         let store = Arc::clone(&self.ctx.io.snapshots);
-        let thread = store.blocking_thread();
+        let thread = store.io_thread_mode();
         let remove = move || store.list(group)?.into_iter().try_for_each(|position| store.remove(group, position));
         thread.run(remove).await
     }
@@ -205,15 +205,15 @@ mod tests {
             let log_owners = LogOwnerReplicaByGroup::open(&disk, directory).expect("it is whole");
             [first, second, third].map(|replica| log_owners.ownership(group, replica))
         };
-        assert_eq!(found(), [LogOwnership::Own; 3], "nothing is there");
+        assert_eq!(found(), [LogOwnerRelativeAge::Own; 3], "nothing is there");
         let note = |replica, is_retired| {
             let mut log_owners = LogOwnerReplicaByGroup::open(&disk, directory).expect("it is whole");
             log_owners.owners.insert(group, LogOwnerReplica { replica, is_retired });
             log_owners.save(&disk, directory).expect("there is room");
         };
         note(second, false);
-        assert_eq!(found(), [LogOwnership::Newer, LogOwnership::Own, LogOwnership::Older]);
+        assert_eq!(found(), [LogOwnerRelativeAge::Newer, LogOwnerRelativeAge::Own, LogOwnerRelativeAge::Older]);
         note(second, true);
-        assert_eq!(found(), [LogOwnership::Newer, LogOwnership::Newer, LogOwnership::Older]);
+        assert_eq!(found(), [LogOwnerRelativeAge::Newer, LogOwnerRelativeAge::Newer, LogOwnerRelativeAge::Older]);
     }
 }

@@ -30,7 +30,7 @@ impl LocalReplicas {
 
     /// Has the leaders of the data shards evict keys if this node is nearly full.
     pub(crate) fn request_evictions(&self) {
-        for (shard, budget) in self.memory_budgets() {
+        for (shard, budget) in self.recompute_memory_budgets() {
             if let Some(budget) = budget {
                 self.send_memory_budget(&shard, budget.growth);
             }
@@ -43,10 +43,10 @@ impl LocalReplicas {
     pub(crate) async fn update_budgets_on_pressure(&self) {
         loop {
             self.capacity.wait_for_pressure().await;
-            let budgets = self.memory_budgets();
+            let budgets = self.recompute_memory_budgets();
             for (shard, budget) in &budgets {
                 // A replica that lags would ask for the same bytes again and again.
-                let is_current = shard.is_leader() && !self.capacity.is_lagging();
+                let is_current = shard.is_leader() && !self.capacity.is_over_limit_and_replicas_lag();
                 if let Some(budget) = budget.filter(|it| it.is_warm || is_current) {
                     self.send_memory_budget(shard, budget.growth);
                     if budget.growth < 0 {
@@ -60,16 +60,16 @@ impl LocalReplicas {
     }
 
     /// Returns the replicas of data shards, each with its budget if the node is half full.
-    fn memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
+    fn recompute_memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
         let mut shards = self.all();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         // Each is asked, so that each is refreshed.
-        self.capacity.update_lag_flag(|| shards.iter().filter(|shard| !shard.is_in_step()).count() == 0);
+        self.capacity.update_lag_flag(|| shards.iter().filter(|shard| !shard.is_leader_or_barely_stale()).count() == 0);
         let holdings = |policy| shards.iter().map(|shard| shard.memory_usage(policy)).collect();
         let mut budgets = self.capacity.divide_budgets(holdings).into_iter().flatten();
         let with_budget = |shard: Shard| {
             let budget = budgets.next();
-            shard.set_warm(budget.is_some_and(|it| it.is_warm));
+            shard.set_has_recently_used_keys(budget.is_some_and(|it| it.is_warm));
             (shard, budget)
         };
         shards.into_iter().map(with_budget).collect()
@@ -79,7 +79,7 @@ impl LocalReplicas {
     fn send_memory_budget(&self, shard: &Shard, growth: i64) {
         let leader = shard.leadership().leader.map(|leader| leader.node());
         if leader == Some(self.ctx.node_id()) {
-            shard.limit_growth(self.ctx.node_id(), growth);
+            shard.record_node_memory_budget(self.ctx.node_id(), growth);
         } else if let Some(peer) = leader.and_then(|leader| self.ctx.transport().peer(leader)) {
             let body = growth.to_bytes();
             // Repeated each second, so no answer is needed.
@@ -96,17 +96,22 @@ impl LocalReplicas {
     ) -> Result<Bytes, PeerRequestRefusal> {
         let growth = i64::from_bytes(body)?;
         if let Some(shard) = self.get_by_group(group) {
-            shard.limit_growth(node, growth);
+            shard.record_node_memory_budget(node, growth);
             shard.trigger_eviction_entry();
         }
         Ok(Bytes::new())
     }
 
     /// Refuses a command that does not fit into memory, even with eviction.
-    pub(crate) async fn admit_growth(&self, shard: &Shard, command: &LogCommand) -> Result<(), RequestRefusal> {
+    pub(crate) async fn check_write_fits_in_memory(
+        &self,
+        shard: &Shard,
+        command: &LogCommand,
+    ) -> Result<(), RequestRefusal> {
         let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
-        let key_bytes_max = self.capacity.key_bytes_max();
-        let keys_fit = key_bytes_max.is_none_or(|max| shard.content().state.key_bytes_max(command) <= max);
+        let key_bytes_max = self.capacity.max_stored_bytes_per_key();
+        let keys_fit =
+            key_bytes_max.is_none_or(|max| shard.read_applied_state().state.largest_value_bound_after(command) <= max);
         if keys_fit && self.has_memory_for(shard, bound_bytes, ShardStateMachine::growth_max(command)) {
             return Ok(());
         }
@@ -128,8 +133,8 @@ impl LocalReplicas {
         }
         let over_max = bound_bytes + bound_bytes / OVERSHOOT_DIVISOR + OVERSHOOT_BYTES;
         // One command may take the place of many keys, but not of most.
-        self.capacity.key_bytes_max().is_some_and(|max| growth <= max)
+        self.capacity.max_stored_bytes_per_key().is_some_and(|max| growth <= max)
             && bytes <= over_max
-            && growth <= self.capacity.evictable_bytes(&shard.content().state)
+            && growth <= self.capacity.evictable_bytes(&shard.read_applied_state().state)
     }
 }

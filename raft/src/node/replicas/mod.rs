@@ -140,9 +140,9 @@ impl LocalReplicas {
     }
 
     /// Returns the shards that hold keys, as far as the map is known.
-    pub(crate) fn data_shards(&self) -> Result<Vec<ShardId>, RequestRefusal> {
+    pub(crate) fn all_data_shard_ids_in_cluster(&self) -> Result<Vec<ShardId>, RequestRefusal> {
         let table = self.ctx.routing_table();
-        if !table.is_known() {
+        if !table.has_cluster_map() {
             return Err(self.no_map_refusal());
         }
         let shards = table.cluster_map().shards().keys().copied();
@@ -151,10 +151,10 @@ impl LocalReplicas {
 
     /// Whether the replica leads and a quorum has confirmed that recently.
     pub(crate) fn is_confirmed_leader(&self, shard: &Shard) -> bool {
-        is_age_within(shard.confirmed_ms_ago(), 2 * self.ctx.config.settings.election_max)
+        is_age_within(shard.ms_since_quorum_ack(), 2 * self.ctx.config.settings.election_max)
     }
 
-    pub(crate) async fn wait_for_pending_reads(&self) {
+    pub(crate) async fn wait_until_a_read_is_queued(&self) {
         self.reads_wait.notified().await;
     }
 
@@ -164,7 +164,7 @@ impl LocalReplicas {
     }
 
     /// Sends the heartbeats of all shards together, so that they take one write per peer.
-    pub(crate) async fn send_heartbeats(&self) {
+    pub(crate) async fn run_heartbeat_ticker(&self) {
         let mut beat = tokio::time::interval(self.ctx.config.settings.heartbeat);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -271,18 +271,21 @@ impl LocalReplicas {
         let ReplicaAssignment { group, me, .. } = *assignment;
         // A node keeps one replica of the meta shard for life.
         if group.shard == ShardId::META {
-            return self.open_with_own_log(assignment).await;
+            return self.recover_and_start_replica(assignment).await;
         }
-        let is_own = self.begin_opening(group, me).await;
+        let is_own = self.try_claim_log_for_replica(group, me).await;
         if !is_own.map_err(|source| ShardRecoveryError::Io { group, source })? {
             return Err(OpenReplicaError::StaleMap);
         }
-        let opened = self.open_with_own_log(assignment).await;
-        self.finish_opening(group).await;
+        let opened = self.recover_and_start_replica(assignment).await;
+        self.clear_opening_mark(group).await;
         opened
     }
 
-    async fn open_with_own_log(&self, assignment: &ReplicaAssignment) -> Result<Option<Shard>, OpenReplicaError> {
+    async fn recover_and_start_replica(
+        &self,
+        assignment: &ReplicaAssignment,
+    ) -> Result<Option<Shard>, OpenReplicaError> {
         let ReplicaAssignment { group, me, .. } = *assignment;
         let wal = self.ctx.directory.wal();
         let log = wal.group_log(group);
@@ -320,10 +323,10 @@ impl LocalReplicas {
             long_reads: Arc::clone(&self.long_reads),
             snapshot_queue: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
-            history_bytes_max: self.ctx.routing_table().history_bytes_max(),
+            history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
-        let shard = self.ctx.io.threads.with_spawn_thread(thread, opening).await?;
+        let shard = self.ctx.io.threads.poll_in_runtime_context(thread, opening).await?;
         self.insert(shard.clone());
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))

@@ -67,7 +67,7 @@ const OTHERS_RETRY_MS: Range<u64> = 75..150;
 pub(crate) async fn run_fast_failover(shard: Shard) {
     loop {
         shard.inner.lost_leader.notified().await;
-        shard.campaign_early().await;
+        shard.campaign_after_leader_lost().await;
     }
 }
 
@@ -85,7 +85,7 @@ impl Shard {
 
     /// Retries the pre-vote until there is another leader or the ordinary timeouts have taken over. Attempts
     /// before the leader's lease has run out do nothing.
-    async fn campaign_early(&self) {
+    async fn campaign_after_leader_lost(&self) {
         let timers = self.inner.timers;
         let timeout = timers.election_max + timers.election_min;
         let Some(gone) = self.current_vote().await else { return };

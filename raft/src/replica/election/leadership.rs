@@ -68,7 +68,7 @@ impl Shard {
 
     /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. A sole voter is
     /// its own majority and sends nothing to be acknowledged.
-    pub(crate) fn confirmed_ms_ago(&self) -> Option<u64> {
+    pub(crate) fn ms_since_quorum_ack(&self) -> Option<u64> {
         let metrics = self.inner.metrics.borrow_watched();
         let is_alone = voter_sets_from_metrics(&metrics).iter().all(|set| *set == [self.replica_id().node()]);
         if is_alone && metrics.state == ServerState::Leader {
@@ -209,7 +209,7 @@ impl Shard {
         node: NodeId,
         deadline: Instant,
     ) -> Result<(), LocalLeaderTransferError> {
-        let follower = self.transfer_candidate(node)?;
+        let follower = self.validate_transfer_target(node)?;
         if let Some(FollowerProgress { lag_entries, .. }) = follower.filter(|it| !it.is_caught_up()) {
             return Err(LocalLeaderTransferError::Lagging { node, entries: lag_entries });
         }
@@ -223,7 +223,7 @@ impl Shard {
         node: NodeId,
         deadline: Instant,
     ) -> Result<(), LocalLeaderTransferError> {
-        let Some(FollowerProgress { replica, .. }) = self.transfer_candidate(node)? else { return Ok(()) };
+        let Some(FollowerProgress { replica, .. }) = self.validate_transfer_target(node)? else { return Ok(()) };
         if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
             return Err(LocalLeaderTransferError::Halted);
         }
@@ -262,7 +262,7 @@ impl Shard {
     }
 
     /// Returns the replica of `node`, if it could be asked to lead, or `None` if it leads.
-    fn transfer_candidate(&self, node: NodeId) -> Result<Option<FollowerProgress>, LocalLeaderTransferError> {
+    fn validate_transfer_target(&self, node: NodeId) -> Result<Option<FollowerProgress>, LocalLeaderTransferError> {
         if self.halt_reason().is_some() {
             return Err(LocalLeaderTransferError::Halted);
         }

@@ -123,7 +123,7 @@ impl ShardEventHistory {
         WatchEventPage { start, end, records: records.into() }
     }
 
-    pub(crate) async fn wait_past(&self, cursor: WatchEventCursor) {
+    pub(crate) async fn wait_for_events_after(&self, cursor: WatchEventCursor) {
         loop {
             let grown = self.grown.notified();
             if cursor < self.end_cursor() {

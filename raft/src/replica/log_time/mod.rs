@@ -143,8 +143,8 @@ impl LogTimestampClock {
     /// `None`: the process has no log time yet, and no majority of clocks to take it from. It must
     /// not propose; within a second it hears from a majority, or soon stops leading.
     pub(crate) fn next_stamp(&mut self, boottime: Duration, median: Option<u64>) -> Option<LogTime> {
-        let lower = self.lower_limit(boottime);
-        let upper = if self.has_time { self.upper_limit(boottime) } else { Duration::MAX };
+        let lower = self.min_next_timestamp(boottime);
+        let upper = if self.has_time { self.max_next_timestamp(boottime) } else { Duration::MAX };
         self.last = match median {
             Some(wall_ms) => Duration::from_millis(wall_ms).clamp(lower, upper),
             None if self.has_time => lower,
@@ -159,7 +159,7 @@ impl LogTimestampClock {
     ///
     /// A reported time counts as computed. Otherwise this process could stamp below what it has
     /// reported, and peers would push it forward again, past deadlines it had just set.
-    pub(crate) fn time_to_report(&mut self, boottime: Duration) -> Option<LogTime> {
+    pub(crate) fn advance_and_read_log_time(&mut self, boottime: Duration) -> Option<LogTime> {
         if !self.has_time {
             return None;
         }
@@ -170,7 +170,7 @@ impl LogTimestampClock {
 
     /// Adopts a log time if it is above the lower line; one below it is stale.
     fn advance_to(&mut self, log_time: LogTime, boottime: Duration) {
-        let lower = self.lower_limit(boottime);
+        let lower = self.min_next_timestamp(boottime);
         let heard = Duration::from_millis(log_time.0);
         if lower < heard || !self.has_time {
             self.last = lower.max(heard);
@@ -183,12 +183,12 @@ impl LogTimestampClock {
     }
 
     /// Without log time, `e` only says how long ago a stamp was replayed, so it does not count.
-    fn lower_limit(&self, boottime: Duration) -> Duration {
+    fn min_next_timestamp(&self, boottime: Duration) -> Duration {
         let elapsed = if self.has_time { self.elapsed(boottime) } else { Duration::ZERO };
         self.last.saturating_add(elapsed - elapsed / SLEW_DIVISOR)
     }
 
-    fn upper_limit(&self, boottime: Duration) -> Duration {
+    fn max_next_timestamp(&self, boottime: Duration) -> Duration {
         let elapsed = self.elapsed(boottime);
         self.last.saturating_add(elapsed.saturating_add(elapsed / SLEW_DIVISOR))
     }
@@ -287,10 +287,10 @@ mod tests {
     fn a_new_cluster_takes_its_first_time_from_a_majority() {
         let mut clock = LogTimestampClock::new(ms(5));
         assert_eq!(clock.next_stamp(ms(10), None), None);
-        assert_eq!(clock.time_to_report(ms(10)), None);
+        assert_eq!(clock.advance_and_read_log_time(ms(10)), None);
         let now = 1_700_000_000_000;
         assert_eq!(clock.next_stamp(ms(20), Some(now)), Some(LogTime(now)));
-        assert_eq!(clock.time_to_report(ms(30)), Some(LogTime(now + 10)));
+        assert_eq!(clock.advance_and_read_log_time(ms(30)), Some(LogTime(now + 10)));
     }
 
     #[test]
@@ -305,7 +305,7 @@ mod tests {
     fn only_the_first_log_time_stamp_may_jump() {
         let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
-        assert_eq!(clock.time_to_report(ms(0)), None, "what was replayed is no log time to tell");
+        assert_eq!(clock.advance_and_read_log_time(ms(0)), None, "what was replayed is no log time to tell");
         assert_eq!(clock.next_stamp(ms(100), None), None);
         assert_eq!(clock.next_stamp(ms(100), Some(9_000)), Some(LogTime(9_000)));
         assert_eq!(clock.next_stamp(ms(200), Some(99_000)), Some(LogTime(9_105)));
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn no_stamp_is_below_a_time_reported_to_peers() {
         let mut clock = started_clock();
-        assert_eq!(clock.time_to_report(ms(1_000)), Some(LogTime(2_000)));
+        assert_eq!(clock.advance_and_read_log_time(ms(1_000)), Some(LogTime(2_000)));
         assert_eq!(clock.next_stamp(ms(1_000), Some(0)), Some(LogTime(2_000)));
         assert_eq!(clock.next_stamp(ms(2_000), Some(0)), Some(LogTime(2_950)));
     }
@@ -382,7 +382,7 @@ mod tests {
         let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_received(LogTime(u64::MAX), ms(0));
         let end = Some(LogTime(u64::MAX));
-        assert_eq!(clock.time_to_report(Duration::MAX), end);
+        assert_eq!(clock.advance_and_read_log_time(Duration::MAX), end);
         assert_eq!(clock.next_stamp(Duration::MAX, Some(u64::MAX)), end);
         assert_eq!(clock.next_stamp(Duration::MAX, None), end);
     }

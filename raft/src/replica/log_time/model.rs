@@ -189,7 +189,7 @@ impl ClockSimulation {
         }
         let wall_ms = self.wall_ms(from);
         let boottime = self.voters[from].boottime;
-        let log_time = self.voters[from].clock.time_to_report(boottime);
+        let log_time = self.voters[from].clock.advance_and_read_log_time(boottime);
         let voter = &mut self.voters[to];
         voter.samples.observe(voter_node_id(from), wall_ms, voter.boottime);
         let Some(log_time) = log_time else { return };
@@ -223,11 +223,11 @@ impl ClockSimulation {
         assert!(self.log.last().is_none_or(|(last, _)| *last <= stamp), "time goes back to {stamp}");
         self.stats.drift_ms = self.stats.drift_ms.max(to_log_time(self.now).0.abs_diff(stamp.0));
         if self.random.random_range(0..4) != 0 {
-            self.propose(stamp);
+            self.append_stamp_and_check_ttls(stamp);
         }
     }
 
-    fn propose(&mut self, stamp: LogTime) {
+    fn append_stamp_and_check_ttls(&mut self, stamp: LogTime) {
         self.stats.stamps += 1;
         self.log.push((stamp, self.voters[self.leader].timeline));
         for one in 0..self.voters.len() {

@@ -46,7 +46,7 @@ use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
 use steadfast_codec::{CustomFieldCodec, DecodeError};
 use tokio::time::Instant;
 
-use super::read::read_index::ReadIndex;
+use super::read::read_index::ReadIndexResponse;
 use super::rpc::messages::{check_target, decode_request, decode_response, encode_request, encode_response};
 use super::snapshots::snapshot_data::SnapshotData;
 use super::types::{OpenraftTypeConfig, RaftVote};
@@ -67,16 +67,16 @@ pub(crate) struct ReplicaNetwork {
     transport: PeerTransport,
     group: GroupId,
     from: ReplicaId,
-    on_data_loss: DataLossCallback,
+    on_data_loss: FollowerLostLogCallback,
     acks: FollowerAckTimes,
     /// The highest commit index sent to other replicas.
-    announced_commit: Arc<AtomicU64>,
+    highest_commit_index_sent: Arc<AtomicU64>,
     /// The first entry that the log retains for followers, even if one needs earlier ones.
-    retained_from: watch::FifoWatchSender<u64>,
+    retained_from: watch::LatestValueSender<u64>,
 }
 
 /// Called with a node that has lost entries it had acknowledged.
-pub(crate) type DataLossCallback = Arc<dyn Fn(NodeId) + Send + Sync>;
+pub(crate) type FollowerLostLogCallback = Arc<dyn Fn(NodeId) + Send + Sync>;
 
 #[derive(Clone)]
 pub struct ReplicaLink {
@@ -92,11 +92,11 @@ impl ReplicaNetwork {
         transport: PeerTransport,
         group: GroupId,
         from: ReplicaId,
-        on_data_loss: DataLossCallback,
+        on_data_loss: FollowerLostLogCallback,
     ) -> Self {
-        let (acks, announced_commit) = (FollowerAckTimes::default(), Arc::default());
-        let retained_from = watch::FifoWatchSender::default();
-        Self { transport, group, from, on_data_loss, acks, announced_commit, retained_from }
+        let (acks, highest_commit_index_sent) = (FollowerAckTimes::default(), Arc::default());
+        let retained_from = watch::LatestValueSender::default();
+        Self { transport, group, from, on_data_loss, acks, highest_commit_index_sent, retained_from }
     }
 
     /// Returns the lease duration of `node`: `own` for this node, else the one it announced.
@@ -113,13 +113,13 @@ impl ReplicaNetwork {
 
     /// Returns the highest commit index sent to other replicas, which they may have applied and exposed to reads: 0
     /// if there is none.
-    pub(crate) fn announced_commit(&self) -> u64 {
-        self.announced_commit.load(Ordering::Acquire)
+    pub(crate) fn highest_commit_index_sent(&self) -> u64 {
+        self.highest_commit_index_sent.load(Ordering::Acquire)
     }
 
     fn record_announced_commit(&self, request: &AppendEntriesRequest<OpenraftTypeConfig>) {
         let index = request.leader_commit.map_or(0, |committed| committed.index);
-        self.announced_commit.fetch_max(index, Ordering::AcqRel);
+        self.highest_commit_index_sent.fetch_max(index, Ordering::AcqRel);
     }
 
     /// Ends streams that are still sending entries before `index`. openraft retains what a stream may read;
@@ -145,7 +145,7 @@ impl RaftNetworkFactory<OpenraftTypeConfig> for ReplicaNetwork {
     }
 }
 
-type AppendStreamItem = Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>;
+type AppendEntriesStreamResult = Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>;
 
 fn unreachable_error(error: &(impl std::error::Error + 'static)) -> RPCError<OpenraftTypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
@@ -180,7 +180,10 @@ impl ReplicaLink {
     ///
     /// Peers learn its last log index once a second, so a log that lost only newer entries passes the handshake.
     /// That is detected here: the replica must not vote, and stops.
-    fn track_acknowledgement(&self, response: StreamAppendResult<OpenraftTypeConfig>) -> AppendStreamItem {
+    fn track_ack_and_detect_log_loss(
+        &self,
+        response: StreamAppendResult<OpenraftTypeConfig>,
+    ) -> AppendEntriesStreamResult {
         match &response {
             Ok(last) => {
                 let next = last.map_or(0, |last| last.index + 1);
@@ -200,7 +203,7 @@ impl ReplicaLink {
     }
 
     /// Asks the other replica, a leader, for a read index. `None`: it gives none.
-    pub(crate) async fn request_read_index(&self) -> Option<ReadIndex> {
+    pub(crate) async fn request_read_index(&self) -> Option<ReadIndexResponse> {
         let sent = self.enqueue_request(PeerRequestKind::ReadIndex, encode_request(self.to, &())).ok()?;
         decode_response(sent.await.ok()?).ok()
     }
@@ -317,10 +320,10 @@ where
     SM: RaftStateMachine<OpenraftTypeConfig>,
 {
     match kind {
-        PeerRequestKind::Vote => encode_raft_response(raft.vote(decode_local_request(raft, body)?).await),
-        PeerRequestKind::PreVote => encode_raft_response(raft.pre_vote(decode_local_request(raft, body)?).await),
+        PeerRequestKind::Vote => encode_raft_response(raft.vote(decode_and_check_recipient(raft, body)?).await),
+        PeerRequestKind::PreVote => encode_raft_response(raft.pre_vote(decode_and_check_recipient(raft, body)?).await),
         PeerRequestKind::TransferLeader => {
-            let response = raft.handle_transfer_leader(decode_local_request(raft, body)?).await;
+            let response = raft.handle_transfer_leader(decode_and_check_recipient(raft, body)?).await;
             encode_raft_response(response.map_err(RaftError::Fatal))
         }
         PeerRequestKind::Append
@@ -364,7 +367,7 @@ where
     SM: RaftStateMachine<OpenraftTypeConfig>,
 {
     let bytes = body.len() as u64;
-    let request: AppendEntriesRequest<OpenraftTypeConfig> = decode_local_request(raft, body)?;
+    let request: AppendEntriesRequest<OpenraftTypeConfig> = decode_and_check_recipient(raft, body)?;
     let _room = if request.entries.is_empty() { None } else { Some(admit(bytes)?) };
     let response = raft.append_entries(request).await;
     if response.as_ref().is_ok_and(|it| !matches!(it, AppendEntriesResponse::HigherVote(_))) {
@@ -373,7 +376,7 @@ where
     encode_raft_response(response)
 }
 
-fn decode_local_request<M, SM>(raft: &Raft<OpenraftTypeConfig, SM>, body: Bytes) -> Result<M, PeerRequestRefusal>
+fn decode_and_check_recipient<M, SM>(raft: &Raft<OpenraftTypeConfig, SM>, body: Bytes) -> Result<M, PeerRequestRefusal>
 where
     RaftWireFormat: CustomFieldCodec<M>,
     SM: RaftStateMachine<OpenraftTypeConfig>,
@@ -395,7 +398,7 @@ where
 
 /// An instant that is strictly ordered among those of the same replica, even if no time passed between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct OrderedInstant {
+pub(crate) struct SequenceNumberedInstant {
     number: u64,
     pub at: Instant,
 }
@@ -405,24 +408,24 @@ pub(crate) struct OrderedInstant {
 pub(crate) struct FollowerAckTimes {
     moments: Arc<AtomicU64>,
     /// Per replica, the newest message it acknowledged: the vote sent with it, and a moment before it was sent.
-    newest_acks: Arc<Mutex<BTreeMap<ReplicaId, (Vote, OrderedInstant)>>>,
+    newest_acks: Arc<Mutex<BTreeMap<ReplicaId, (Vote, SequenceNumberedInstant)>>>,
 }
 
 impl FollowerAckTimes {
-    pub(crate) fn now(&self) -> OrderedInstant {
+    pub(crate) fn now(&self) -> SequenceNumberedInstant {
         let number = self.moments.fetch_add(1, Ordering::SeqCst);
-        OrderedInstant { number, at: Instant::now() }
+        SequenceNumberedInstant { number, at: Instant::now() }
     }
 
     /// Records that `by` acknowledged a message sent after `before`.
-    fn record_ack(&self, by: ReplicaId, vote: Vote, before: OrderedInstant) {
+    fn record_ack(&self, by: ReplicaId, vote: Vote, before: SequenceNumberedInstant) {
         let mut followed = self.newest_acks.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = followed.entry(by).or_insert((vote, before));
         *newest = (vote, before).max(*newest);
     }
 
     /// Returns a moment before the newest message acknowledged by `by` was sent, if it carried `vote`.
-    pub(crate) fn newest_ack(&self, by: ReplicaId, vote: Vote) -> Option<OrderedInstant> {
+    pub(crate) fn newest_ack(&self, by: ReplicaId, vote: Vote) -> Option<SequenceNumberedInstant> {
         let followed = self.newest_acks.lock().unwrap_or_else(PoisonError::into_inner);
         followed.get(&by).filter(|(with, _)| *with == vote).map(|(_, moment)| *moment)
     }

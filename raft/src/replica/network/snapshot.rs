@@ -14,7 +14,7 @@ use steadfast_codec::limits::{CHUNK_RESPONSE_TIMEOUT, CHUNKS_INFLIGHT_MAX, INSTA
 use super::{ReplicaLink, malformed_reply_error, no_response_error, unreachable_error};
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{
-    SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest, decode_response, encode_request,
+    SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest, decode_response, encode_request,
 };
 use crate::replica::snapshots::snapshot_data::SnapshotData;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote};
@@ -87,7 +87,7 @@ impl OutgoingSnapshotTransfer<'_> {
                 responses.next().await.unwrap_or(Ok(()))?;
             }
             let bytes = snapshot.read_chunk(number).await.map_err(|error| unreadable_snapshot_error(&error))?;
-            let chunk = SnapshotChunkRequest { transfer: self.transfer, number, bytes };
+            let chunk = SnapshotChunkPush { transfer: self.transfer, number, bytes };
             let waiting = self.send_request(PeerRequestKind::SnapshotChunk, &chunk)?;
             responses.push_back(self.await_response::<()>(waiting, CHUNK_RESPONSE_TIMEOUT));
         }

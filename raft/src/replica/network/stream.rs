@@ -47,7 +47,8 @@ use steadfast_codec::types::{ReplicaId, Vote};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::{
-    AppendStreamItem, OrderedInstant, ReplicaLink, malformed_reply_error, no_response_error, unreachable_error,
+    AppendEntriesStreamResult, ReplicaLink, SequenceNumberedInstant, malformed_reply_error, no_response_error,
+    unreachable_error,
 };
 use crate::replica::rpc::messages::{decode_response, encode_request};
 use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
@@ -91,7 +92,7 @@ struct InflightAppend {
     body: Bytes,
     vote: Vote,
     /// A moment before it is sent.
-    created_at: OrderedInstant,
+    created_at: SequenceNumberedInstant,
     prev_log_id: Option<RaftLogId>,
     last: Option<RaftLogId>,
     reply_timeout: Duration,
@@ -126,7 +127,7 @@ where
     }
 
     /// The responses come in order. The first that is not a success is the last.
-    pub(super) fn into_response_stream(self) -> BoxStream<'s, AppendStreamItem> {
+    pub(super) fn into_response_stream(self) -> BoxStream<'s, AppendEntriesStreamResult> {
         let kept_from = self.route.network.retained_from.subscribe();
         let responses = futures_util::stream::unfold(Some((self, kept_from)), async |going| {
             let (mut pipeline, mut kept_from) = going?;
@@ -138,7 +139,10 @@ where
     }
 
     /// Returns the next reply, rechecking whenever the log's retention point moves.
-    async fn next_response(&mut self, kept_from: &mut watch::FifoWatchReceiver<u64>) -> Option<AppendStreamItem> {
+    async fn next_response(
+        &mut self,
+        kept_from: &mut watch::LatestValueReceiver<u64>,
+    ) -> Option<AppendEntriesStreamResult> {
         loop {
             tokio::select! {
                 biased;
@@ -149,8 +153,8 @@ where
         }
     }
 
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendStreamItem>> {
-        if let Err(error) = self.fill_window(cx).and_then(|()| self.check_log_retention()) {
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendEntriesStreamResult>> {
+        if let Err(error) = self.fill_window(cx).and_then(|()| self.fail_if_follower_too_slow()) {
             return Poll::Ready(Some(Err(error)));
         }
         let Some((_, waiting)) = self.sent.front_mut() else {
@@ -162,7 +166,7 @@ where
                 let request = self.take_oldest();
                 let response = response.map_err(no_response_error);
                 let result = response.and_then(|body| request.decode_response(body));
-                let result = result.and_then(|result| self.route.track_acknowledgement(result));
+                let result = result.and_then(|result| self.route.track_ack_and_detect_log_loss(result));
                 if let Ok(Ok(_)) = &result {
                     self.resize_window(&request);
                     let support = self.route.network.ack_times();
@@ -190,7 +194,7 @@ where
     }
 
     /// Fails if the follower still needs entries that the log no longer retains.
-    fn check_log_retention(&self) -> Result<(), RPCError<OpenraftTypeConfig>> {
+    fn fail_if_follower_too_slow(&self) -> Result<(), RPCError<OpenraftTypeConfig>> {
         let sent = self.sent.iter().map(|(request, _)| request);
         let mut unanswered = sent.chain(self.blocked.as_ref().map(|(request, _)| request));
         let Some(oldest) = unanswered.find(|request| request.prev_log_id != request.last) else {
@@ -219,12 +223,15 @@ where
             ready!(pause.poll_unpin(cx));
             return Poll::Ready(self.blocked.take().map(|(request, _)| request));
         }
-        let next = ready!(self.poll_next_unheld(cx));
+        let next = ready!(self.poll_next_delaying_empty(cx));
         Poll::Ready(next.map(|request| self.encode(&request)))
     }
 
     /// Returns the next request that need not be held, or whose hold has expired.
-    fn poll_next_unheld(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendEntriesRequest<OpenraftTypeConfig>>> {
+    fn poll_next_delaying_empty(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<AppendEntriesRequest<OpenraftTypeConfig>>> {
         while let Some(input) = &mut self.input {
             match input.poll_next_unpin(cx) {
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
@@ -280,7 +287,7 @@ where
         request
     }
 
-    fn poll_reply_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendStreamItem>> {
+    fn poll_reply_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendEntriesStreamResult>> {
         ready!(self.reply_timer.poll_unpin(cx));
         let reply_timeout = self.take_oldest().reply_timeout;
         Poll::Ready(Some(Err(self.route.timeout_error(RPCTypes::AppendEntries, reply_timeout))))
@@ -288,7 +295,7 @@ where
 }
 
 impl InflightAppend {
-    fn decode_response(&self, body: Bytes) -> AppendStreamItem {
+    fn decode_response(&self, body: Bytes) -> AppendEntriesStreamResult {
         let response: AppendEntriesResponse<OpenraftTypeConfig> =
             decode_response(body).map_err(malformed_reply_error)?;
         if response.is_conflict() && self.prev_log_id.is_none() {

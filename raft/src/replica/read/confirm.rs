@@ -19,7 +19,7 @@
 //!
 //! *So every write acknowledged before the reads arrived was acknowledged by V or below V.* Those below
 //! V precede V's first entry in its log, because a leader has all earlier committed entries, and
-//! [`Shard::quorum_check`] requires an entry of V itself to be applied. V applied its own writes before
+//! [`Shard::new_quorum_check_if_leader`] requires an entry of V itself to be applied. V applied its own writes before
 //! acknowledging them; this very process must also be the one that leads with V, since it may have to
 //! reapply what an earlier process applied. Reads run after the round, so there is nothing more to wait
 //! for.
@@ -34,7 +34,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
 
-use crate::replica::network::OrderedInstant;
+use crate::replica::network::SequenceNumberedInstant;
 use crate::replica::{Shard, types};
 
 /// A leader's request that its voters confirm its vote.
@@ -50,12 +50,12 @@ pub(crate) struct QuorumCheck {
 
 impl Shard {
     /// Returns the check to send to the peers. `None`: this replica cannot be confirmed this way.
-    pub(crate) fn quorum_check(&self) -> Option<QuorumCheck> {
+    pub(crate) fn new_quorum_check_if_leader(&self) -> Option<QuorumCheck> {
         if self.halt_reason().is_some() {
             return None;
         }
         let stored = self.log().state().vote?;
-        let applied = self.content().position?;
+        let applied = self.read_applied_state().position?;
         let metrics = self.inner.metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader && types::from_raft_vote(&metrics.vote) == stored;
         let own = stored.committed && stored.term.leader == self.replica_id();
@@ -73,13 +73,13 @@ impl Shard {
         let sets = metrics.membership_config.membership().get_joint_config();
         let is_alone = sets.iter().all(|set| set.len() == 1);
         drop(metrics);
-        is_alone && self.quorum_check().is_some_and(|check| check.is_confirmed())
+        is_alone && self.new_quorum_check_if_leader().is_some_and(|check| check.is_confirmed())
     }
 
     /// Returns whether a majority has acknowledged a message from this replica that was sent after a
     /// moment accepted by `counts`.
-    pub(crate) fn has_quorum_ack_since(&self, counts: impl Fn(OrderedInstant) -> bool) -> bool {
-        let Some(mut quorum_check) = self.quorum_check() else { return false };
+    pub(crate) fn has_quorum_ack_since(&self, counts: impl Fn(SequenceNumberedInstant) -> bool) -> bool {
+        let Some(mut quorum_check) = self.new_quorum_check_if_leader() else { return false };
         for voter in quorum_check.other_voters(self.replica_id()) {
             if self.inner.network.ack_times().newest_ack(voter, quorum_check.vote).is_some_and(&counts) {
                 quorum_check.add_confirmation(voter);
@@ -89,7 +89,7 @@ impl Shard {
     }
 
     /// Returns whether the replica `to` is this one and has voted for nobody above `vote`.
-    pub(crate) fn confirms_vote(&self, to: ReplicaId, vote: Vote) -> bool {
+    pub(crate) fn has_seen_no_higher_vote(&self, to: ReplicaId, vote: Vote) -> bool {
         let stored = self.log().state().vote;
         to == self.replica_id() && self.halt_reason().is_none() && stored.is_some_and(|stored| stored <= vote)
     }
@@ -101,7 +101,7 @@ impl QuorumCheck {
     }
 
     /// Returns whether this node's confirmation would complete the quorum.
-    pub(crate) fn is_completed_by(&self, node: NodeId) -> bool {
+    pub(crate) fn would_reach_quorum_with(&self, node: NodeId) -> bool {
         let counts = |voter: &&ReplicaId| voter.node() == node || self.confirmed_by.contains(voter);
         self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(counts).count())
     }

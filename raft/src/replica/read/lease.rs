@@ -34,7 +34,7 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 use tokio::time::Instant;
 
-use super::coalesce::CoalescingReceiver;
+use super::coalesce::SharedReplyRequestReceiver;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::sys::clock::Clock;
@@ -88,7 +88,7 @@ pub struct LeaderLeaseChecker {
 impl LeaderLeaseChecker {
     /// Answers lease checks until the shard stops. If the lease holds, the local state reflects every
     /// write acknowledged before the check.
-    pub(crate) async fn run(self, mut asked: CoalescingReceiver<bool>) {
+    pub(crate) async fn run(self, mut asked: SharedReplyRequestReceiver<bool>) {
         while let Some(waiting) = asked.next_batch().await {
             let holds = self.is_lease_valid().await;
             waiting.respond_all(&holds);
@@ -101,7 +101,7 @@ impl LeaderLeaseChecker {
             return self.shard.has_quorum_ack_since(|moment| moment.at.elapsed() < 10 * self.own_lease_duration());
         }
         let awake_since = self.suspend_detector.awake_since();
-        let Some(age_max) = self.ack_age_max(awake_since) else { return false };
+        let Some(age_max) = self.max_ack_age_for_valid_lease(awake_since) else { return false };
         let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
         let raft = self.shard.raft();
         let Ok(linearizer) = raft.get_read_linearizer(option).await else { return false };
@@ -118,7 +118,7 @@ impl LeaderLeaseChecker {
 
     /// Returns the maximum age of the message that a majority acknowledged. `None`: a voter has not
     /// announced its lease duration.
-    fn ack_age_max(&self, awake_since: Instant) -> Option<Duration> {
+    fn max_ack_age_for_valid_lease(&self, awake_since: Instant) -> Option<Duration> {
         let voters = self.shard.voter_sets().concat();
         let network = &self.shard.inner.network;
         let leases = voters.into_iter().map(|node| network.lease_duration_of(node, self.own_lease_duration()));

@@ -13,7 +13,9 @@ use openraft::ReadPolicy;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::coalesce::{CoalesceError, CoalescedRequests, CoalescingReceiver, CoalescingSender, coalescing_channel};
+use super::coalesce::{
+    SharedReplyQueueError, SharedReplyRequestReceiver, SharedReplyRequester, SharedReplyWaiterBatch, coalescing_channel,
+};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 
@@ -30,8 +32,8 @@ pub(crate) type ReadConfirmResult = Result<(), ReadConfirmError>;
 
 #[derive(Debug)]
 pub struct PendingReadQueue {
-    sender: CoalescingSender<ReadConfirmResult>,
-    receiver: Mutex<CoalescingReceiver<ReadConfirmResult>>,
+    sender: SharedReplyRequester<ReadConfirmResult>,
+    receiver: Mutex<SharedReplyRequestReceiver<ReadConfirmResult>>,
     /// Whether a round is running. Only one runs at a time, so reads that arrive meanwhile share
     /// the next.
     in_round: AtomicBool,
@@ -57,16 +59,16 @@ impl PendingReadQueue {
         self.lock_receiver().close();
     }
 
-    fn lock_receiver(&self) -> MutexGuard<'_, CoalescingReceiver<ReadConfirmResult>> {
+    fn lock_receiver(&self) -> MutexGuard<'_, SharedReplyRequestReceiver<ReadConfirmResult>> {
         self.receiver.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl From<CoalesceError> for ReadConfirmError {
-    fn from(unanswered: CoalesceError) -> Self {
+impl From<SharedReplyQueueError> for ReadConfirmError {
+    fn from(unanswered: SharedReplyQueueError) -> Self {
         match unanswered {
-            CoalesceError::Overloaded => Self::Overloaded,
-            CoalesceError::Closed => Self::Halted,
+            SharedReplyQueueError::Overloaded => Self::Overloaded,
+            SharedReplyQueueError::Closed => Self::Halted,
         }
     }
 }
@@ -75,7 +77,7 @@ impl From<CoalesceError> for ReadConfirmError {
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
     shard: Shard,
-    waiting: Option<CoalescedRequests<ReadConfirmResult>>,
+    waiting: Option<SharedReplyWaiterBatch<ReadConfirmResult>>,
     began: Instant,
 }
 
@@ -84,7 +86,7 @@ impl Shard {
     ///
     /// Other replicas may have served newer data: see [`super::read_index`].
     pub(crate) async fn confirm_and_wait_applied(&self) -> ReadConfirmResult {
-        let shown = self.inner.network.announced_commit();
+        let shown = self.inner.network.highest_commit_index_sent();
         if !self.is_sole_voter() {
             self.inner.reads.await_confirmation().await?;
         }
@@ -97,7 +99,7 @@ impl Shard {
     }
 
     pub(crate) fn has_applied(&self, index: u64) -> bool {
-        self.content().position.is_some_and(|position| index <= position.index)
+        self.read_applied_state().position.is_some_and(|position| index <= position.index)
     }
 
     /// Takes the reads that wait, unless others are in a round.
@@ -156,14 +158,14 @@ impl ReadBatch {
     }
 
     pub(crate) async fn fall_back_to_openraft(mut self) {
-        self.shard.inner.counts.record_fallback();
+        self.shard.inner.counts.count_read_round_fallback();
         let confirmed = self.shard.confirm_by_heartbeats().await;
         self.respond(confirmed);
     }
 
     fn respond(&mut self, confirmed: ReadConfirmResult) {
         if let Some(waiting) = self.waiting.take() {
-            self.shard.inner.counts.record_round_duration(self.began.elapsed());
+            self.shard.inner.counts.record_read_round_duration(self.began.elapsed());
             waiting.respond_all(&confirmed);
         }
     }

@@ -49,7 +49,7 @@ use steadfast_codec::layout;
 use steadfast_codec::types::{LogTime, Revision};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::coalesce::CoalescingReceiver;
+use super::coalesce::SharedReplyRequestReceiver;
 use super::linearizable::ReadConfirmError;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
@@ -66,7 +66,7 @@ use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 /// index u64 | applied u64 | stamp u64
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadIndex {
+pub struct ReadIndexResponse {
     /// The last entry that the replica must have applied.
     index: u64,
     /// The count of mutations there.
@@ -75,14 +75,17 @@ pub struct ReadIndex {
     stamp: LogTime,
 }
 
-impl ReadIndex {
+impl ReadIndexResponse {
     pub(crate) fn is_reached(&self, progress: &ApplyProgress) -> bool {
         progress.position.is_some_and(|position| self.index <= position.index)
     }
 }
 
 /// Requests read indexes for the waiting reads, one request at a time, until the shard stops.
-pub(crate) async fn run_read_index_loop(shard: Shard, mut asked: CoalescingReceiver<Option<ReadIndex>>) {
+pub(crate) async fn run_read_index_loop(
+    shard: Shard,
+    mut asked: SharedReplyRequestReceiver<Option<ReadIndexResponse>>,
+) {
     while let Some(waiting) = asked.next_batch().await {
         let index = shard.fetch_read_index().await;
         waiting.respond_all(&index);
@@ -131,7 +134,7 @@ impl Shard {
         Some(self.inner.indexes.request().ok()?.wait().await.ok()??.index)
     }
 
-    async fn wait_for_read_index(&self, index: &ReadIndex, deadline: Instant) -> Result<(), ShardReadError> {
+    async fn wait_for_read_index(&self, index: &ReadIndexResponse, deadline: Instant) -> Result<(), ShardReadError> {
         let mut progress = self.watch_progress();
         let reached = progress.wait_for(|progress| index.is_reached(progress));
         match timeout_at(deadline, reached).await {
@@ -139,14 +142,14 @@ impl Shard {
             Ok(Err(_closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) if self.halt_reason().is_some() => Err(ShardReadError::Halted),
             Err(_elapsed) => {
-                let applied = self.content().state.revision();
+                let applied = self.read_applied_state().state.revision();
                 Err(ShardReadError::Behind { applied, wanted: index.applied })
             }
         }
     }
 
     /// Asks the leader, giving up if the leader changes first.
-    pub(crate) async fn fetch_read_index(&self) -> Option<ReadIndex> {
+    pub(crate) async fn fetch_read_index(&self) -> Option<ReadIndexResponse> {
         let leader = self.leadership().leader?;
         let asked = async {
             if leader == self.replica_id() {
@@ -171,16 +174,16 @@ impl Shard {
     }
 
     /// Returns the index and time required by a read that arrived before the call.
-    async fn local_read_index(&self) -> Option<ReadIndex> {
+    async fn local_read_index(&self) -> Option<ReadIndexResponse> {
         timeout(self.inner.timers.election_max, self.confirm_and_wait_applied()).await.ok()?.ok()?;
         let stamp = self.time().next_stamp(&self.voter_sets())?;
-        let content = self.content();
+        let content = self.read_applied_state();
         if content.state.next_deadline().is_some_and(|due| due <= stamp) {
-            self.inner.proposer.request_tick();
+            self.inner.proposer.request_entry_even_if_empty();
         }
         let (index, applied) = (content.position?.index, content.state.revision());
-        Some(ReadIndex { index, applied, stamp })
+        Some(ReadIndexResponse { index, applied, stamp })
     }
 }
 
-layout!(struct ReadIndex as RaftWireFormat { index, applied, stamp });
+layout!(struct ReadIndexResponse as RaftWireFormat { index, applied, stamp });

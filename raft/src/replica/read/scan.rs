@@ -24,7 +24,7 @@ const ITEM_PAGE_ELEMENTS: usize = 4_096;
 const ITEM_PAGE_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyScanRequest {
+pub struct KeyScanRangeAndLimits {
     /// The least key; keys are compared as bytes.
     pub from: Bytes,
     pub prefix: Bytes,
@@ -121,32 +121,32 @@ impl Shard {
         deadline: Instant,
     ) -> Result<Option<(Collection, LogTime, Option<TtlMs>)>, ShardReadError> {
         self.wait_for_revision(min_applied, deadline).await?;
-        let view = self.content().state.clone();
+        let view = self.read_applied_state().state.clone();
         let stored = view.get(key).map_err(|_not_owner| ShardReadError::NotOwner(view.epoch()))?;
         // The state's time does not advance without writes, but TTLs keep running.
-        let now = self.time().time_to_report().map_or(view.now(), |current| current.max(view.now()));
+        let now = self.time().current_log_time().map_or(view.now(), |current| current.max(view.now()));
         let left = |due: LogTime| TtlMs(due.0.saturating_sub(now.0).max(1));
         Ok(stored.and_then(|it| Some((it.as_collection()?.clone(), view.now(), it.deadline().map(left)))))
     }
 
     pub(crate) async fn scan_linearizable(
         &self,
-        scan: &KeyScanRequest,
+        scan: &KeyScanRangeAndLimits,
         deadline: Instant,
     ) -> Result<ShardScanPage, ShardReadError> {
         self.linearizable_barrier(deadline).await?;
         loop {
-            let view = self.content().state.clone();
+            let view = self.read_applied_state().state.clone();
             if view.epoch() == SlotMapEpoch(0) {
                 return Err(ShardReadError::NotOwner(SlotMapEpoch(0)));
             }
             let stamp = self.time().next_stamp(&self.voter_sets()).ok_or(ShardReadError::NotLeader)?;
-            match scan_state(&view, scan, stamp.max(view.now())) {
+            match scan_page_unless_expiry_due(&view, scan, stamp.max(view.now())) {
                 Ok(stretch) => return Ok(stretch),
                 Err(due) => {
                     // Drop the view, so that writers need not copy on write during the wait.
                     drop(view);
-                    self.advance_time_past(due, deadline).await?;
+                    self.propose_tick_and_wait_until(due, deadline).await?;
                 }
             }
         }
@@ -157,19 +157,20 @@ impl Shard {
     /// Scans the local state if it is no staler than `max`, and also returns its maximum age.
     pub(crate) async fn scan_stale(
         &self,
-        scan: &KeyScanRequest,
+        scan: &KeyScanRangeAndLimits,
         max: Option<Duration>,
         deadline: Instant,
     ) -> Result<(ShardScanPage, Duration), ShardReadError> {
         let look = || {
-            let view = self.content().state.clone();
+            let view = self.read_applied_state().state.clone();
             if view.epoch() == SlotMapEpoch(0) {
                 return Err(ShardReadError::NotOwner(SlotMapEpoch(0)));
             }
             let now = view.now();
-            let mut stretch = scan_state(&view, scan, now).expect("what is present is not due by then");
+            let mut stretch =
+                scan_page_unless_expiry_due(&view, scan, now).expect("what is present is not due by then");
             // The state's time does not advance without writes, but TTLs keep running.
-            let passed_ms = self.time().time_to_report().map_or(0, |LogTime(ms)| ms.saturating_sub(now.0));
+            let passed_ms = self.time().current_log_time().map_or(0, |LogTime(ms)| ms.saturating_sub(now.0));
             for TtlMs(left_ms) in stretch.keys.iter_mut().filter_map(|it| it.expires_in.as_mut()) {
                 *left_ms = left_ms.saturating_sub(passed_ms).max(1);
             }
@@ -181,7 +182,11 @@ impl Shard {
 
 /// Scans a view as of `stamp`. The error is the deadline of a key that is present but expired by then:
 /// the state's time must advance first.
-fn scan_state(state: &ShardStateMachine, scan: &KeyScanRequest, stamp: LogTime) -> Result<ShardScanPage, LogTime> {
+fn scan_page_unless_expiry_due(
+    state: &ShardStateMachine,
+    scan: &KeyScanRangeAndLimits,
+    stamp: LogTime,
+) -> Result<ShardScanPage, LogTime> {
     let from = scan.from.as_ref().max(scan.prefix.as_ref());
     let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
     let mut room = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
@@ -237,7 +242,7 @@ fn to_scan_page(state: &ShardStateMachine, keys: Vec<ListedKey>, upto: Option<&[
 mod tests {
     use steadfast_codec::types::{Slot, Value};
     use steadfast_state::entry::request::KeyCommand;
-    use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+    use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 
     use super::*;
 
@@ -255,23 +260,23 @@ mod tests {
             )
         }));
         let mut state = ShardStateMachine::default();
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(100), expired_max: 0, eviction: None, commands });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(100), expired_max: 0, eviction: None, commands });
         state
     }
 
-    fn scan_request(from: &str, prefix: &str, keys_max: u32, bytes_max: u32) -> KeyScanRequest {
+    fn scan_request(from: &str, prefix: &str, keys_max: u32, bytes_max: u32) -> KeyScanRangeAndLimits {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        KeyScanRequest { from: bytes(from), prefix: bytes(prefix), keys_max, bytes_max, with_values: true }
+        KeyScanRangeAndLimits { from: bytes(from), prefix: bytes(prefix), keys_max, bytes_max, with_values: true }
     }
 
     /// Returns the keys, and the last key covered.
     fn scanned_keys(
         state: &ShardStateMachine,
-        scan: &KeyScanRequest,
+        scan: &KeyScanRangeAndLimits,
         stamp: u64,
     ) -> Result<(String, Option<String>), u64> {
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("text");
-        let stretch = scan_state(state, scan, LogTime(stamp)).map_err(|due| due.0)?;
+        let stretch = scan_page_unless_expiry_due(state, scan, LogTime(stamp)).map_err(|due| due.0)?;
         for it in &stretch.keys {
             let value = Value::try_from(it.key.clone()).expect("short");
             assert_eq!(it.content, Some(KeyContent::Value(value)));
@@ -299,7 +304,7 @@ mod tests {
     #[test]
     fn scan_skips_expired_keys_and_waits_for_due_ones() {
         let mut state = state_with_keys(&[("a", Some(10)), ("b", None), ("c", Some(50))]);
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(110), expired_max: 0, eviction: None, commands: vec![] });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(110), expired_max: 0, eviction: None, commands: vec![] });
         assert_eq!(state.key_count(), 3, "it is still stored");
         assert_eq!(scanned_keys(&state, &scan_request("", "", 9, 99), 110), Ok(("b c".into(), None)));
         assert_eq!(scanned_keys(&state, &scan_request("", "", 9, 99), 150), Err(150));
@@ -311,7 +316,7 @@ mod tests {
         let names: Vec<String> = (0..=limits::SCAN_VISITS_MAX).map(|i| format!("{i:06}")).collect();
         let names: Vec<_> = names.iter().map(|name| (name.as_str(), Some(1))).collect();
         let mut state = state_with_keys(&names);
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(101), expired_max: 0, eviction: None, commands: vec![] });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(101), expired_max: 0, eviction: None, commands: vec![] });
         let last = format!("{:06}", limits::SCAN_VISITS_MAX - 1);
         assert_eq!(scanned_keys(&state, &scan_request("", "", 9, 99), 101), Ok((String::new(), Some(last))));
     }

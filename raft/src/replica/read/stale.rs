@@ -50,7 +50,7 @@ const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct StalenessTracker {
     clock: Arc<dyn Clock>,
-    state: watch::FifoWatchSender<StalenessState>,
+    state: watch::LatestValueSender<StalenessState>,
     /// Until when to refresh at the active rate.
     active_until: Mutex<Option<Instant>>,
     wanted: Notify,
@@ -69,14 +69,19 @@ struct StalenessState {
 impl StalenessTracker {
     /// Creates the state of a new replica, whose age is unknown.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, state: watch::FifoWatchSender::default(), active_until: Mutex::default(), wanted: Notify::new() }
+        Self {
+            clock,
+            state: watch::LatestValueSender::default(),
+            active_until: Mutex::default(),
+            wanted: Notify::new(),
+        }
     }
 
     fn fresh_at(&self) -> Option<Duration> {
         self.state.borrow().fresh_at
     }
 
-    fn max_staleness(&self) -> Option<Duration> {
+    fn current_staleness_bound(&self) -> Option<Duration> {
         Some(self.time_since(self.fresh_at()?))
     }
 
@@ -135,28 +140,28 @@ impl Shard {
         // At the deadline, use whatever freshness was reached.
         drop(timeout_at(deadline, self.inner.freshness.wait_for_refresh()).await);
         let response = self.read_if_fresh_enough(&look, max).await?;
-        response.ok_or_else(|| ShardReadError::TooStale(self.inner.freshness.max_staleness()))
+        response.ok_or_else(|| ShardReadError::TooStale(self.inner.freshness.current_staleness_bound()))
     }
 
     /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
     /// time since. Never before the leader has confirmed its state once since the start.
     pub(crate) fn is_caught_up(&self) -> bool {
-        self.inner.freshness.max_staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
+        self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
     /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while,
     /// so that the next call can tell.
-    pub(crate) fn is_in_step(&self) -> bool {
+    pub(crate) fn is_leader_or_barely_stale(&self) -> bool {
         if self.is_leader() {
             return true;
         }
         self.inner.freshness.record_stale_read();
-        self.inner.freshness.max_staleness().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
+        self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
     }
 
     /// Returns the replica's recent events, unless it has halted or fallen behind its leader.
-    pub(crate) fn event_history(&self) -> Option<Arc<ShardEventHistory>> {
-        let is_fresh = self.inner.freshness.max_staleness()? <= limits::WATCH_STALENESS_MAX;
+    pub(crate) fn watch_history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
+        let is_fresh = self.inner.freshness.current_staleness_bound()? <= limits::WATCH_STALENESS_MAX;
         (is_fresh && self.halt_reason().is_none()).then(|| Arc::clone(&self.inner.replica.history))
     }
 
@@ -167,7 +172,7 @@ impl Shard {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) => {
-                let applied = self.content().state.revision();
+                let applied = self.read_applied_state().state.revision();
                 Err(ShardReadError::Behind { applied, wanted })
             }
         }
@@ -213,7 +218,7 @@ pub(crate) async fn run_staleness_refresher(shard: Shard) {
         let began = Instant::now();
         shard.refresh_staleness().await;
         // With no known age, refresh at once: quorum may be lost soon after the start.
-        if !freshness.has_recent_stale_reads() && freshness.max_staleness().is_some() {
+        if !freshness.has_recent_stale_reads() && freshness.current_staleness_bound().is_some() {
             // At the same moment as the node's other replicas: they share packets, and the leader's round.
             let past_ns = freshness.clock.boottime().as_nanos() % REFRESH_INTERVAL_IDLE.as_nanos();
             let idle = timeout(REFRESH_INTERVAL_IDLE - Duration::from_nanos_u128(past_ns), freshness.wanted.notified());

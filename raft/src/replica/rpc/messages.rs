@@ -28,7 +28,7 @@ pub struct SnapshotBeginRequest {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotChunkRequest {
+pub struct SnapshotChunkPush {
     pub transfer: u64,
     /// Its number, counting from 0. Chunks are sent, and so arrive, in order.
     pub number: u64,
@@ -97,7 +97,7 @@ layout!(struct VoteResponse<OpenraftTypeConfig> as RaftWireFormat { vote: RaftWi
 
 layout!(struct SnapshotManifest as RaftWireFormat { group, position, chunks, bytes, hash, membership });
 layout!(struct SnapshotBeginRequest as RaftWireFormat { transfer, vote: RaftWireFormat, manifest: RaftWireFormat });
-layout!(struct SnapshotChunkRequest as RaftWireFormat { transfer, number, bytes });
+layout!(struct SnapshotChunkPush as RaftWireFormat { transfer, number, bytes });
 layout!(struct SnapshotFinishRequest as RaftWireFormat { transfer });
 layout!(struct SnapshotResponse<OpenraftTypeConfig> as RaftWireFormat { vote: RaftWireFormat });
 

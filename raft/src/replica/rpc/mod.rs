@@ -23,7 +23,7 @@
 //!
 //! `to` is the target replica: a replica that came back under another id must not accept messages
 //! for its old id. Payloads are sent as they are: kind 0 is blank, 1 an encoded
-//! [`steadfast_state::entry::CommandBatchLogEntry`], 2 `members`.
+//! [`steadfast_state::entry::TimestampedLogCommands`], 2 `members`.
 
 use std::collections::BTreeSet;
 
@@ -274,11 +274,7 @@ mod tests {
             vote: make_vote(5, true),
             manifest: sample_manifest(),
         });
-        assert_request_round_trips(&SnapshotChunkRequest {
-            transfer: 3,
-            number: 1,
-            bytes: Bytes::from_static(b"chunk"),
-        });
+        assert_request_round_trips(&SnapshotChunkPush { transfer: 3, number: 1, bytes: Bytes::from_static(b"chunk") });
         assert_request_round_trips(&SnapshotFinishRequest { transfer: 3 });
         assert_response_round_trips(&());
         assert_response_round_trips(&AppendEntriesResponse::<OpenraftTypeConfig>::Success);
@@ -339,7 +335,7 @@ mod tests {
         assert_eq!(to_hex(&encode_request(TO, &transfer)), [to, six, "000000000000000900"].concat());
         let higher = AppendEntriesResponse::<OpenraftTypeConfig>::HigherVote(make_vote(6, false));
         assert_eq!(to_hex(&encode_response(&higher)), ["0103", six].concat());
-        let chunk = SnapshotChunkRequest { transfer: 3, number: 1, bytes: Bytes::from_static(b"c") };
+        let chunk = SnapshotChunkPush { transfer: 3, number: 1, bytes: Bytes::from_static(b"c") };
         let expected = [to, "0000000000000003", "0000000000000001", "0000000163"];
         assert_eq!(to_hex(&encode_request(TO, &chunk)), expected.concat());
         let manifest = SnapshotManifest { membership: Bytes::from_static(b"m"), ..sample_manifest() };
@@ -399,7 +395,7 @@ mod tests {
         drop(decode_request::<VoteRequest<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_request::<TransferLeaderRequest<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_request::<SnapshotBeginRequest>(bytes.clone()));
-        drop(decode_request::<SnapshotChunkRequest>(bytes.clone()));
+        drop(decode_request::<SnapshotChunkPush>(bytes.clone()));
         drop(decode_request::<SnapshotFinishRequest>(bytes.clone()));
         drop(decode_response::<AppendEntriesResponse<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_response::<VoteResponse<OpenraftTypeConfig>>(bytes.clone()));

@@ -82,7 +82,7 @@ impl SnapshotRequestHandle {
 pub(crate) async fn run_compaction(
     shard: Shard,
     turns: SnapshotQueue,
-    mut pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
+    mut pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
     mut askers: mpsc::Receiver<SnapshotRequestWaiter>,
 ) {
     let group = shard.group();
@@ -103,7 +103,7 @@ pub(crate) async fn run_compaction(
             continue;
         }
         let is_due = asker.is_some() || pressure.borrow().due.contains(&group);
-        if !is_due && shard.is_purge_blocked().await {
+        if !is_due && shard.trigger_log_purge_if_pending().await {
             drop(turn);
             tokio::time::sleep(SNAPSHOT_INTERVAL_MIN).await;
             continue;
@@ -129,7 +129,10 @@ pub(crate) async fn run_compaction(
 }
 
 /// Drops the streams of followers that pin the log when it runs low on space, until it closes.
-pub(crate) async fn drop_slow_followers(shard: Shard, mut pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>) {
+pub(crate) async fn cut_off_laggards_if_log_full(
+    shard: Shard,
+    mut pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
+) {
     let group = shard.group();
     while pressure.wait_for(|pressure| pressure.includes(group)).await.is_ok() {
         if shard.log().is_low_on_space() {
@@ -143,7 +146,7 @@ pub(crate) async fn drop_slow_followers(shard: Shard, mut pressure: watch::FifoW
 /// Waits for the permit of `group`, with priority as soon as it is under log pressure. `None`: the log is closed.
 pub(crate) async fn acquire_snapshot_permit(
     turns: &SnapshotQueue,
-    pressure: &mut watch::FifoWatchReceiver<GroupsDueForSnapshot>,
+    pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
     group: GroupId,
 ) -> Option<SnapshotPermit> {
     let pressed = async {
@@ -168,16 +171,16 @@ impl Shard {
     /// Snapshots the applied state and purges the log below it. Returns the position of the newest snapshot.
     pub(crate) async fn snapshot_and_purge(&self, turn: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
         let saved = self.save_snapshot(turn).await?;
-        if self.adopt_snapshot(saved).await {
+        if self.register_snapshot_with_raft(saved).await {
             // A stopped replica purges nothing; its next start does.
-            self.is_purge_blocked().await;
+            self.trigger_log_purge_if_pending().await;
         }
         Ok(saved)
     }
 
     /// Purges entries that no snapshot needs. Returns whether they remain because they are being sent to followers;
     /// until that ends, another snapshot would free nothing.
-    async fn is_purge_blocked(&self) -> bool {
+    async fn trigger_log_purge_if_pending(&self) -> bool {
         let state = self.log().state();
         let Some(floor) = state.floor.filter(|floor| state.purged < Some(*floor)) else {
             return false;
@@ -188,11 +191,11 @@ impl Shard {
     /// Ensures that a snapshot covers the applied state, then releases the permit: openraft may need its own to adopt
     /// it.
     async fn save_snapshot(&self, _turn: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
-        let content = self.content().clone();
+        let content = self.read_applied_state().clone();
         match self.snapshots().newest_position().await? {
             // Nothing was applied since: only the fallback snapshot can be dropped.
             Some(newest) if content.position == Some(newest) => {
-                self.snapshots().drop_fallback(newest).await?;
+                self.snapshots().verify_newest_and_delete_older(newest).await?;
                 Ok(newest)
             }
             // A newer one came from a peer: it is valid here only once installed.
@@ -201,7 +204,7 @@ impl Shard {
     }
 
     /// Has openraft take over the newest snapshot. Returns whether it did.
-    async fn adopt_snapshot(&self, saved: LogPosition) -> bool {
+    async fn register_snapshot_with_raft(&self, saved: LogPosition) -> bool {
         self.snapshots().set_ready_for_raft(saved);
         if self.raft().trigger().snapshot().await.is_err() {
             return false;

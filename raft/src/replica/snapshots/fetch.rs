@@ -118,7 +118,7 @@ impl Shard {
         if kind == PeerRequestKind::SnapshotManifest {
             let (to, FetchManifestRequest { at_least }) = decode_request(body)?;
             check_target(to, self.replica_id())?;
-            let data = self.snapshot_covering(at_least).await?;
+            let data = self.get_or_take_snapshot_covering(at_least).await?;
             let manifest = data.manifest().clone();
             *self.inner.served_snapshot.lock().await = Some(data);
             return Ok(encode_response(&manifest));
@@ -133,11 +133,14 @@ impl Shard {
     }
 
     /// Returns a snapshot that reaches `at_least`, a new one if none does yet.
-    async fn snapshot_covering(&self, at_least: Option<LogPosition>) -> Result<SnapshotData, PeerRequestRefusal> {
+    async fn get_or_take_snapshot_covering(
+        &self,
+        at_least: Option<LogPosition>,
+    ) -> Result<SnapshotData, PeerRequestRefusal> {
         let unkept = |error: &dyn std::error::Error| fetch_refusal(error.to_string());
         let newest = self.snapshots().newest_position().await.map_err(|error| unkept(&error))?;
         if newest.is_none() || newest < at_least {
-            if self.content().position < at_least {
+            if self.read_applied_state().position < at_least {
                 return Err(fetch_refusal("this replica has not applied that far"));
             }
             let turn = self.inner.snapshot_queue.acquire_for_request().await;

@@ -80,7 +80,7 @@ impl ShardSnapshots {
     }
 
     pub(crate) fn blocking_thread(&self) -> DiskIoThreadMode {
-        self.store.blocking_thread()
+        self.store.io_thread_mode()
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -103,7 +103,7 @@ impl ShardSnapshots {
         let listed = self.list().await?;
         if !listed.contains(&position) {
             let (store, group) = (Arc::clone(&self.store), self.group);
-            let write = move || write_snapshot(&*store, group, position, &content);
+            let write = move || write_and_report_if_verified(&*store, group, position, &content);
             let (manifest, is_checked) = self.run_blocking(write).await?;
             if is_checked {
                 self.mark_verified(position, manifest.bytes).await?;
@@ -142,7 +142,7 @@ impl ShardSnapshots {
 
     /// Drops the fallback after verifying the newest snapshot, so that the log below the newest can be
     /// purged.
-    pub(crate) async fn drop_fallback(&self, newest: LogPosition) -> Result<(), SnapshotError> {
+    pub(crate) async fn verify_newest_and_delete_older(&self, newest: LogPosition) -> Result<(), SnapshotError> {
         let _turn = self.write_lock.lock().await;
         let is_alone = self.list().await?.iter().all(|&at| newest <= at);
         if is_alone && Some(newest) <= self.log.state().floor {
@@ -172,7 +172,7 @@ impl ShardSnapshots {
     /// Marks a fully read snapshot of `bytes` bytes as verified.
     async fn mark_verified(&self, position: LogPosition, bytes: u64) -> io::Result<()> {
         lock(&self.verified).insert(position);
-        Ok(self.log.record_snapshot(Some(position), bytes).await?)
+        Ok(self.log.note_snapshot_index_and_size(Some(position), bytes).await?)
     }
 
     fn is_verified(&self, position: LogPosition) -> bool {
@@ -254,7 +254,7 @@ impl ShardSnapshots {
     ) -> Result<SnapshotData, SnapshotError> {
         let published = manifest.clone();
         // Installing it reads all of it.
-        let _is_checked: bool = self.run_blocking(move || writer.publish(&manifest)).await?;
+        let _is_checked: bool = self.run_blocking(move || writer.publish_and_report_if_verified(&manifest)).await?;
         self.cache_manifest(published.clone());
         Ok(SnapshotData::new(published, Arc::clone(&self.store)))
     }
@@ -352,7 +352,7 @@ impl ShardSnapshots {
         T: Send + 'static,
         E: From<io::Error> + Send + 'static,
     {
-        self.store.blocking_thread().run(work).await
+        self.store.io_thread_mode().run(work).await
     }
 }
 
@@ -398,7 +398,7 @@ fn decode_membership(manifest: &SnapshotManifest) -> io::Result<AppliedMembershi
 }
 
 /// Writes and publishes the snapshot of `group` at `position`. Returns whether it was read back as well.
-fn write_snapshot(
+fn write_and_report_if_verified(
     store: &dyn SnapshotStore,
     group: GroupId,
     position: LogPosition,
@@ -411,13 +411,13 @@ fn write_snapshot(
         tally.add_chunk(&chunk);
         writer.write_chunk(&chunk)?;
         unpaused_bytes += chunk.len();
-        if limits::SNAPSHOT_PACE_BYTES <= unpaused_bytes && store.blocking_thread() == DiskIoThreadMode::Blocking {
+        if limits::SNAPSHOT_PACE_BYTES <= unpaused_bytes && store.io_thread_mode() == DiskIoThreadMode::Blocking {
             unpaused_bytes = 0;
             pacing_sleep();
         }
     }
     let manifest = tally.to_manifest(group, position, ValueWithCodec(RaftWireFormat, &content.membership).to_bytes());
-    let is_checked = writer.publish(&manifest)?;
+    let is_checked = writer.publish_and_report_if_verified(&manifest)?;
     Ok((manifest, is_checked))
 }
 
@@ -480,7 +480,7 @@ mod tests {
             };
             let config = WalConfig { segment_bytes: 1 << 20, segments_max: 4, memory_bytes_max: 8 << 20 };
             let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
-            let _writer = runtime::spawn(writer.run_task(|| Duration::from_millis(1)));
+            let _writer = runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
             let log = wal.group_log(GROUP);
             let entries = (0..10).map(|i| LogEntry { position: position_at(i), payload: WalEntryPayload::Blank });
             log.append(entries.collect(), Box::new(|| ())).await.expect("the log is open");
@@ -510,7 +510,7 @@ mod tests {
             let mut membership = BytesMut::new();
             RaftWireFormat.put(&AppliedMembership::default(), &mut membership);
             let manifest = tally.to_manifest(GROUP, position_at(index), membership.freeze());
-            writer.publish(&manifest).expect("there is room");
+            writer.publish_and_report_if_verified(&manifest).expect("there is room");
         }
 
         /// Changes a byte of the first chunk of the snapshot at `index`.
@@ -531,10 +531,10 @@ mod tests {
             bench.snapshots.save(content_at(3)).await.expect("there is room");
             bench.snapshots.save(content_at(6)).await.expect("there is room");
             bench.corrupt_snapshot(6);
-            bench.snapshots.drop_fallback(position_at(6)).await.expect_err("the newest is damaged");
+            bench.snapshots.verify_newest_and_delete_older(position_at(6)).await.expect_err("the newest is damaged");
             assert_eq!((bench.snapshot_indexes(), bench.log_floor()), (vec![3], Some(3)));
             bench.snapshots.save(content_at(6)).await.expect("it can be written again");
-            bench.snapshots.drop_fallback(position_at(6)).await.expect("it is whole");
+            bench.snapshots.verify_newest_and_delete_older(position_at(6)).await.expect("it is whole");
             assert_eq!((bench.snapshot_indexes(), bench.log_floor()), (vec![6], Some(6)));
         });
     }

@@ -60,7 +60,7 @@ impl ShardSnapshots {
     pub(crate) async fn recover(&self, turns: &SnapshotQueue) -> Result<RecoveredShardState, ShardRecoveryError> {
         let refuse = |source| ShardRecoveryError::classify(self.group, source);
         for position in self.list().await.map_err(refuse)? {
-            if !self.log.continues_after(Some(position)) {
+            if !self.log.has_no_gap_after_snapshot(Some(position)) {
                 continue;
             }
             let turn = turns.acquire_for_load().await;
@@ -77,15 +77,15 @@ impl ShardSnapshots {
                 }
             }
         }
-        if !self.log.continues_after(None) {
+        if !self.log.has_no_gap_after_snapshot(None) {
             return Ok(RecoveredShardState::SnapshotMissing);
         }
-        self.log.record_snapshot(None, 0).await.map_err(|closed| refuse(closed.into()))?;
+        self.log.note_snapshot_index_and_size(None, 0).await.map_err(|closed| refuse(closed.into()))?;
         self.start_log_and_replay(AppliedReplicaState::default()).await.map_err(refuse)
     }
 
     async fn start_log_and_replay(&self, content: AppliedReplicaState) -> io::Result<RecoveredShardState> {
-        self.log.start_from_snapshot(content.position).await?;
+        self.log.reconcile_with_snapshot(content.position).await?;
         Ok(RecoveredShardState::Content(Box::new(self.replay_committed(content).await?)))
     }
 }
@@ -99,7 +99,7 @@ impl AppliedReplicaState {
                 break;
             }
             let entry = to_raft_entry(entry)?;
-            self.decode_and_apply(&CommittedEntry::decode(entry.log_id, entry.payload, None)?);
+            self.apply_committed_entry(&CommittedEntry::decode(entry.log_id, entry.payload, None)?);
             next += 1;
         }
         if next == from {

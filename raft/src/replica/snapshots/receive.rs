@@ -21,7 +21,7 @@ use steadfast_codec::types::LogPosition;
 
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{
-    SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest, check_target, decode_request, encode_response,
+    SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest, check_target, decode_request, encode_response,
 };
 use crate::replica::rpc::snapshot_meta;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote, to_raft_log_id};
@@ -81,7 +81,7 @@ impl Shard {
             self.snapshots().abort_receive(stalled).await;
         }
         let position = begin.manifest.position;
-        let has = Some(position) <= self.content().position;
+        let has = Some(position) <= self.read_applied_state().position;
         let writer = match has {
             true => None,
             false => Some(self.snapshots().begin_receive(position).await.map_err(|error| snapshot_refusal(&error))?),
@@ -93,7 +93,7 @@ impl Shard {
         Ok(())
     }
 
-    async fn handle_snapshot_chunk(&self, chunk: SnapshotChunkRequest) -> Result<(), PeerRequestRefusal> {
+    async fn handle_snapshot_chunk(&self, chunk: SnapshotChunkPush) -> Result<(), PeerRequestRefusal> {
         let mut slot = self.inner.incoming_snapshot.transfer.lock().await;
         let transfer = current_transfer(&mut slot, chunk.transfer)?;
         if chunk.number != transfer.tally.chunk_count() {
@@ -118,7 +118,7 @@ impl Shard {
         let IncomingSnapshotTransfer { vote, manifest, tally, writer, .. } = transfer;
         let position = manifest.position;
         let Some(writer) = writer else {
-            return self.commit_via_heartbeat(vote, position).await?.ok_or_else(unknown_transfer_refusal);
+            return self.try_commit_from_local_log(vote, position).await?.ok_or_else(unknown_transfer_refusal);
         };
         if tally.to_manifest(manifest.group, manifest.position, manifest.membership.clone()) != manifest {
             self.snapshots().abort_receive(writer).await;
@@ -127,18 +127,18 @@ impl Shard {
         }
         let meta = snapshot_meta(&manifest)?;
         let data = self.snapshots().finish_receive(writer, manifest).await.map_err(|error| snapshot_refusal(&error))?;
-        if let Some(response) = self.commit_via_heartbeat(vote, position).await? {
+        if let Some(response) = self.try_commit_from_local_log(vote, position).await? {
             return Ok(response);
         }
         let installed = self.raft().install_full_snapshot(vote, Snapshot { meta, snapshot: data });
         installed.await.map_err(|fatal| halted_refusal(&fatal))?;
         // A late append may have reached the position just before, and committed it: then nothing was installed.
-        self.commit_via_heartbeat(vote, position).await?.ok_or_else(unknown_transfer_refusal)
+        self.try_commit_from_local_log(vote, position).await?.ok_or_else(unknown_transfer_refusal)
     }
 
     /// Gives openraft the heartbeat of this leader that commits `position`. Returns the reply for the leader, once
     /// the vote and the log are synced; `None` if the log lacks that entry.
-    async fn commit_via_heartbeat(
+    async fn try_commit_from_local_log(
         &self,
         vote: RaftVote,
         position: LogPosition,

@@ -25,7 +25,7 @@ struct LazySnapshotReader {
 
 impl SnapshotData {
     pub(crate) fn new(manifest: SnapshotManifest, store: Arc<dyn SnapshotStore>) -> Self {
-        let reader = LazySnapshotReader { opened: Mutex::default(), thread: store.blocking_thread() };
+        let reader = LazySnapshotReader { opened: Mutex::default(), thread: store.io_thread_mode() };
         Self { manifest: Arc::new(manifest), store, reader: Arc::new(reader) }
     }
 
@@ -45,7 +45,7 @@ impl SnapshotData {
         T: Send + 'static,
     {
         let Self { manifest, store, reader } = self.clone();
-        let thread = self.store.blocking_thread();
+        let thread = self.store.io_thread_mode();
         let read = move || {
             let mut opened = reader.opened.lock().unwrap_or_else(PoisonError::into_inner);
             let reader = match &mut *opened {

@@ -84,7 +84,11 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
             time,
             snapshot_queue: SnapshotQueue::default(),
         };
-        Ok((runtime::spawn(writer.run_task(|| Duration::from_millis(1))), RaftLogStore(log), machine))
+        Ok((
+            runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1))),
+            RaftLogStore(log),
+            machine,
+        ))
     }
 }
 

@@ -5,7 +5,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, Key, LeaderTerm, ReleaseVersion, ReplicaId, Slot, SlotMapEpoch, Value, WalSequence,
 };
-use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::call::RedisOpcodeAndArgs;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, codec};
@@ -20,7 +20,7 @@ use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
 use crate::transport::boots::BootChain;
 use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
+use crate::transport::hello::{ClusterAndNodeId, HandshakeInfo};
 use crate::transport::{PeerRequestHandler, PeerTransport, TransportCallbacks};
 use crate::wal::Wal;
 
@@ -38,13 +38,13 @@ pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
     let place = WalDirectoryAndIdentity { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
     let config = WalConfig { segment_bytes: 64 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
     let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).unwrap();
-    runtime::spawn(writer.run_task(move || sync_latency));
+    runtime::spawn(writer.run_async_with_simulated_sync(move || sync_latency));
     wal
 }
 
 pub(super) async fn start_transport(fabric: &SimNetwork, node: NodeId, handle: PeerRequestHandler) -> PeerTransport {
     let presented = HandshakeInfo {
-        member: Some(ClusterMemberId { cluster: ClusterId(1), node }),
+        member: Some(ClusterAndNodeId { cluster: ClusterId(1), node }),
         directory: DirectoryId(node.0.into()),
         boots: BootChain::with_first_boot(DirectoryId(node.0.into()), 1),
         recovered: WalSequence(0),
@@ -160,7 +160,7 @@ async fn proposed_entries_respect_the_byte_limit() {
     run_simulated(async {
         let wal = wal_with_sync_latency(Duration::from_millis(1));
         let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
-        let besides = codec::command_bytes(&put_command(0));
+        let besides = codec::command_encoded_len(&put_command(0));
         // Of the second kind two would fit, were it not for the entry's own header.
         for large in [limits::ENTRY_BYTES_MAX / 2, limits::ENTRY_BYTES_MAX / 2 - besides] {
             let before = shard.stats();
@@ -224,12 +224,12 @@ async fn tick_entry_advances_log_time_without_changing_the_revision() {
     run_simulated(async {
         let wal = wal_with_sync_latency(Duration::from_millis(1));
         let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
-        let now = shard.content().state.now();
+        let now = shard.read_applied_state().state.now();
         sleep(Duration::from_secs(1)).await;
         let mut progress = shard.watch_progress();
-        shard.inner.proposer.request_tick();
+        shard.inner.proposer.request_entry_even_if_empty();
         progress.wait_for(|progress| now < progress.now).await.unwrap();
-        assert_eq!(shard.content().state.revision().0, 0);
+        assert_eq!(shard.read_applied_state().state.revision().0, 0);
     })
     .await;
 }
@@ -277,9 +277,9 @@ async fn stale_read_reports_the_age_of_the_state_it_read() {
 /// Peers of a later release may know it, so going on would split the replicas.
 #[tokio::test(start_paused = true)]
 async fn replica_halts_at_an_entry_from_a_later_release() {
-    let made_up = RedisCall { operation: 60_000, args: vec!["k".into()] };
+    let made_up = RedisOpcodeAndArgs { operation: 60_000, args: vec!["k".into()] };
     let later = ReleaseVersion { minor: ReleaseVersion::LATEST.minor + 1, ..ReleaseVersion::LATEST };
-    let batch = |calls: Vec<RedisCall>, release| {
+    let batch = |calls: Vec<RedisOpcodeAndArgs>, release| {
         WriteRequest::batch(Vec::new(), calls, BatchExecutionContext { release, ..Default::default() })
     };
     for (batch, why) in [
@@ -289,13 +289,13 @@ async fn replica_halts_at_an_entry_from_a_later_release() {
         run_simulated(async {
             let wal = wal_with_sync_latency(Duration::from_millis(1));
             let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
-            let position = shard.content().position;
+            let position = shard.read_applied_state().position;
             let submitted = [LogCommand::Write(batch), put_command(1)].map(|it| submit(&shard, &wal, it));
             for ProposalHandle { reply, .. } in submitted {
                 assert!(!matches!(reply.await, Ok(Ok(_))), "it went on");
             }
             assert!(shard.halt_reason().is_some_and(|it| it.contains(why)), "{:?}", shard.halt_reason());
-            assert_eq!(shard.content().position, position);
+            assert_eq!(shard.read_applied_state().position, position);
         })
         .await;
     }
@@ -308,7 +308,7 @@ async fn eviction_budget_applies_only_in_the_term_it_was_set_in() {
         let wal = wal_with_sync_latency(Duration::from_millis(1));
         let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
         shard.inner.replica.capacity.set_policy(EvictionPolicy::AllKeysLru);
-        shard.limit_growth(NodeId(2), 1_000);
+        shard.record_node_memory_budget(NodeId(2), 1_000);
         let budget = |term| shard.inner.eviction.next_entry_eviction(term, 0).map(|it| it.bytes_max);
         let term = shard.leadership().term;
         assert_eq!([budget(term), budget(LeaderTerm { number: term.number + 2, ..term })], [Some(1_000), None]);

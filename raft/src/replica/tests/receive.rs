@@ -8,7 +8,7 @@ use steadfast_codec::{Encode, ValueWithCodec};
 use super::*;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{
-    SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest, decode_response, encode_request,
+    SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest, decode_response, encode_request,
 };
 use crate::replica::rpc::{PayloadKind, join_entry};
 use crate::replica::types::{RaftVote, to_raft_log_id, to_raft_vote};
@@ -57,7 +57,7 @@ async fn send_snapshot(shard: &Shard, vote: RaftVote, index: u64) -> RaftVote {
     let begin = encode_request(REPLICA, &SnapshotBeginRequest { transfer: 1, vote, manifest });
     shard.handle_snapshot_message(PeerRequestKind::SnapshotBegin, begin).await.unwrap();
     for (number, bytes) in (0..).zip(chunks) {
-        let chunk = encode_request(REPLICA, &SnapshotChunkRequest { transfer: 1, number, bytes });
+        let chunk = encode_request(REPLICA, &SnapshotChunkPush { transfer: 1, number, bytes });
         shard.handle_snapshot_message(PeerRequestKind::SnapshotChunk, chunk).await.unwrap();
     }
     let finish = encode_request(REPLICA, &SnapshotFinishRequest { transfer: 1 });
@@ -66,7 +66,7 @@ async fn send_snapshot(shard: &Shard, vote: RaftVote, index: u64) -> RaftVote {
 }
 
 async fn wait_applied(shard: &Shard, index: u64) {
-    while shard.content().position != Some(position_at(index)) {
+    while shard.read_applied_state().position != Some(position_at(index)) {
         sleep(Duration::from_millis(1)).await;
     }
 }
@@ -116,7 +116,7 @@ async fn a_snapshot_beyond_the_log_replaces_it() {
     run_simulated(async {
         let (shard, _wal) = slow_follower().await;
         assert_eq!(send_snapshot(&shard, leader_vote_in_term(1), 5).await, leader_vote_in_term(1));
-        assert_eq!(shard.content().position, Some(position_at(5)));
+        assert_eq!(shard.read_applied_state().position, Some(position_at(5)));
         append_entries(shard.clone(), 6..8, Some(7)).await;
         wait_applied(&shard, 7).await;
     })

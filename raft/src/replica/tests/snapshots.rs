@@ -10,7 +10,7 @@ use steadfast_codec::types::{
     BootNumber, DirectoryId, Key, LeaderTerm, LogPosition, LogTime, NodeId, ReplicaId, Slot, SlotMapEpoch, Value,
 };
 use steadfast_state::entry::request::KeyCommand;
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 
 use super::GROUP;
 use crate::replica::content::AppliedReplicaState;
@@ -45,7 +45,7 @@ impl SnapshotRecoveryFixture {
         let log = wal.group_log(GROUP);
         let store = PlainSnapshotStore::open(shared, Path::new("/data/snapshots")).expect("there is room");
         let snapshots = ShardSnapshots::new(GROUP, Arc::new(store), log.clone());
-        let writer = runtime::spawn(writer.run_task(|| Duration::from_millis(1)));
+        let writer = runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
         Self { disk, wal, log, snapshots, writer }
     }
 
@@ -84,7 +84,7 @@ fn position_at(index: u64) -> LogPosition {
     LogPosition { term: LeaderTerm { number: 1, leader: ReplicaId::new(NodeId(1), 1) }, index }
 }
 
-fn entry_at(index: u64) -> CommandBatchLogEntry {
+fn entry_at(index: u64) -> TimestampedLogCommands {
     let slots = Slot::new(0).expect("a slot")..=Slot::new(Slot::COUNT - 1).expect("a slot");
     let key = Key::try_from(Bytes::from(format!("k{index}"))).expect("a short key");
     let value = Value::try_from(Bytes::from_static(b"v")).expect("a short value");
@@ -92,7 +92,7 @@ fn entry_at(index: u64) -> CommandBatchLogEntry {
         0 => vec![LogCommand::OwnSlots { slots: vec![slots], epoch: SlotMapEpoch(1) }],
         _ => vec![LogCommand::Write(KeyCommand::Put { key, value, ttl: None }.into())],
     };
-    CommandBatchLogEntry { stamp: LogTime(1_000 + index), expired_max: 1, eviction: None, commands }
+    TimestampedLogCommands { stamp: LogTime(1_000 + index), expired_max: 1, eviction: None, commands }
 }
 
 fn run_simulated<F: Future<Output = ()>>(test: F) {

@@ -61,18 +61,18 @@ impl NodeMemoryCapacity {
     }
 
     /// Returns the size limit for one key, if any: without eviction, a key cannot displace others.
-    pub(crate) fn key_bytes_max(&self) -> Option<u64> {
+    pub(crate) fn max_stored_bytes_per_key(&self) -> Option<u64> {
         self.0.bytes_max.filter(|_| self.policy() != EvictionPolicy::NoEviction).map(|max| max / KEY_SIZE_DIVISOR)
     }
 
     /// Returns the policy and the limit once the node is half full; below that, neither is enforced.
-    pub(crate) fn enforced_limit(&self) -> Option<(EvictionPolicy, u64)> {
+    pub(crate) fn eviction_limit_if_half_full(&self) -> Option<(EvictionPolicy, u64)> {
         let bytes_max = self.0.bytes_max.filter(|max| max / 2 < self.used_bytes())?;
         Some((self.policy(), bytes_max)).filter(|(policy, _)| *policy != EvictionPolicy::NoEviction)
     }
 
     /// Whether `growth` more bytes would not fit, even after the shard evicts `evictable_bytes`.
-    pub(crate) fn would_exceed_limit(&self, growth: u64, evictable_bytes: u64) -> bool {
+    pub(crate) fn would_exceed_despite_eviction(&self, growth: u64, evictable_bytes: u64) -> bool {
         let is_past = self.0.bytes_max.is_some_and(|max| max < self.used_bytes().saturating_add(growth));
         is_past && evictable_bytes < growth
     }
@@ -91,7 +91,7 @@ impl NodeMemoryCapacity {
         let all = self.used_bytes();
         match bytes_max.checked_sub(all) {
             Some(free) => bytes + free,
-            None if self.is_lagging() => bytes,
+            None if self.is_over_limit_and_replicas_lag() => bytes,
             None => bytes - proportional_share(all - bytes_max, bytes, all),
         }
     }
@@ -99,19 +99,19 @@ impl NodeMemoryCapacity {
     /// Judges whether an excess is real. While replicas catch up, one may have grown by writes for which another has
     /// yet to apply the evictions: to evict that excess again would empty the cache.
     pub(crate) fn update_lag_flag(&self, are_in_step: impl FnOnce() -> bool) {
-        let is_over = self.enforced_limit().is_some_and(|(_, bytes_max)| bytes_max < self.used_bytes());
+        let is_over = self.eviction_limit_if_half_full().is_some_and(|(_, bytes_max)| bytes_max < self.used_bytes());
         self.0.is_lagging.store(is_over && !are_in_step(), Ordering::Relaxed);
     }
 
     /// Whether the node is over its limit, but may only seem so.
-    pub(crate) fn is_lagging(&self) -> bool {
+    pub(crate) fn is_over_limit_and_replicas_lag(&self) -> bool {
         self.0.is_lagging.load(Ordering::Relaxed)
     }
 
     /// Notes an applied entry, which may call for new budgets.
-    pub(crate) fn on_entry_applied(&self, has_grown: bool, has_evicted: bool) {
+    pub(crate) fn signal_pressure_after_apply(&self, has_grown: bool, has_evicted: bool) {
         let is_short = |(_, max)| has_evicted || has_grown && max < self.used_bytes();
-        if self.enforced_limit().is_some_and(is_short) {
+        if self.eviction_limit_if_half_full().is_some_and(is_short) {
             self.0.pressure.notify_one();
         }
     }
@@ -127,16 +127,16 @@ impl NodeMemoryCapacity {
         &self,
         replicas: impl FnOnce(EvictionPolicy) -> Vec<ReplicaMemoryUsage>,
     ) -> Option<Vec<ReplicaGrowthBudget>> {
-        let Some((policy, bytes_max)) = self.enforced_limit() else {
+        let Some((policy, bytes_max)) = self.eviction_limit_if_half_full() else {
             self.0.cold_bytes.store(0, Ordering::Relaxed);
             return None;
         };
         let (replicas, all) = (replicas(policy), self.used_bytes());
         let (free, over) = (bytes_max.saturating_sub(all), all.saturating_sub(bytes_max));
         // Not nothing, since a shard may be out of touch for long.
-        let over = if self.is_lagging() { over.min(bytes_max / FREE_MEMORY_DIVISOR) } else { over };
+        let over = if self.is_over_limit_and_replicas_lag() { over.min(bytes_max / FREE_MEMORY_DIVISOR) } else { over };
         let needed = over + (bytes_max / FREE_MEMORY_DIVISOR).saturating_sub(free) / RECLAIM_DIVISOR;
-        let (cold_idle_ms, cold_bytes) = select_cold_replicas(&replicas, needed);
+        let (cold_idle_ms, cold_bytes) = cold_idle_cutoff_and_bytes(&replicas, needed);
         self.0.cold_bytes.store(cold_bytes, Ordering::Relaxed);
         let budget = |it: &ReplicaMemoryUsage| {
             let is_warm = it.idle_ms.is_none_or(|idle_ms| idle_ms < cold_idle_ms) && 0 < cold_bytes;
@@ -173,7 +173,7 @@ pub(crate) struct ReplicaGrowthBudget {
 
 /// Returns the idle time from which a replica counts as cold, and the evictable bytes of those that do. They are the
 /// coldest, all that come near it, and as many more as it takes to free `needed` bytes.
-fn select_cold_replicas(replicas: &[ReplicaMemoryUsage], needed: u64) -> (u64, u64) {
+fn cold_idle_cutoff_and_bytes(replicas: &[ReplicaMemoryUsage], needed: u64) -> (u64, u64) {
     let mut replicas: Vec<_> = replicas.iter().filter_map(|it| Some((it.idle_ms?, it.evictable_bytes))).collect();
     replicas.sort_unstable_by(|a, b| b.cmp(a));
     let mut cold_idle_ms = replicas.first().map_or(0, |(idle_ms, _)| idle_ms / NEAR_COLDEST_DIVISOR);
@@ -243,7 +243,11 @@ mod tests {
         let capacity = NodeMemoryCapacity::new(Some(1_000));
         capacity.update_usage(0, 900);
         for (growth, evictable_bytes, lacks) in [(100, 0, false), (101, 0, true), (101, 100, true), (101, 101, false)] {
-            assert_eq!(capacity.would_exceed_limit(growth, evictable_bytes), lacks, "{growth} {evictable_bytes}");
+            assert_eq!(
+                capacity.would_exceed_despite_eviction(growth, evictable_bytes),
+                lacks,
+                "{growth} {evictable_bytes}"
+            );
         }
     }
 }

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId};
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy, NAMESPACE_READ_BYTES};
+use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy, NAMESPACE_READ_BYTES};
 use steadfast_state::keyspace::access_stats;
 use tokio::time::Instant;
 
@@ -35,9 +35,9 @@ const COLD_KEYS_DIVISOR: usize = 8;
 
 /// A leader's view of memory budgets and recent reads.
 #[derive(Debug)]
-pub(crate) struct EvictionTracker {
+pub(crate) struct EvictionBudgetAndReadTracker {
     replica: Arc<SharedReplicaState>,
-    reports: Mutex<EvictionReports>,
+    reports: Mutex<ReportedBudgetsAndKeyReads>,
     /// Whether a node recently limited growth: reads then matter even if this node has free memory.
     has_remote_budget: AtomicBool,
     /// Whether other replicas on this node have colder keys.
@@ -45,7 +45,7 @@ pub(crate) struct EvictionTracker {
 }
 
 #[derive(Debug, Default)]
-struct EvictionReports {
+struct ReportedBudgetsAndKeyReads {
     /// The shard's byte budget from each node, and when it was set.
     budgets: BTreeMap<NodeId, (u64, Instant)>,
     /// The term in which they were set.
@@ -58,16 +58,16 @@ struct EvictionReports {
     reads_logged_at: Option<Instant>,
 }
 
-impl EvictionReports {
+impl ReportedBudgetsAndKeyReads {
     /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would lose all that.
-    fn enter_term(&mut self, term: LeaderTerm) {
+    fn clear_budgets_if_new_term(&mut self, term: LeaderTerm) {
         if mem::replace(&mut self.term, term) != term {
             self.budgets.clear();
         }
     }
 }
 
-impl EvictionTracker {
+impl EvictionBudgetAndReadTracker {
     pub(crate) fn new(replica: Arc<SharedReplicaState>) -> Self {
         Self { replica, reports: Mutex::default(), has_remote_budget: false.into(), is_warm: false.into() }
     }
@@ -77,12 +77,12 @@ impl EvictionTracker {
     }
 
     /// Returns the next entry's eviction data, with as many reads as fit in `reads_bytes`.
-    pub(crate) fn next_entry_eviction(&self, term: LeaderTerm, reads_bytes: usize) -> Option<EvictionDirective> {
+    pub(crate) fn next_entry_eviction(&self, term: LeaderTerm, reads_bytes: usize) -> Option<EvictionLimitsAndReads> {
         let bytes = self.replica.state_bytes();
-        let in_force = self.replica.capacity.enforced_limit();
-        let has_quotas = self.replica.read_content().state.namespaces().any_evicts();
+        let in_force = self.replica.capacity.eviction_limit_if_half_full();
+        let has_quotas = self.replica.read_content().state.namespaces().any_has_quota_eviction();
         let mut reports = self.lock_reports();
-        reports.enter_term(term);
+        reports.clear_budgets_if_new_term(term);
         let now = Instant::now();
         reports.budgets.retain(|_, (_, at)| now - *at < BUDGET_VALID_INTERVALS * limits::MEMORY_POLL_INTERVAL);
         self.has_remote_budget.store(!reports.budgets.is_empty(), Ordering::Relaxed);
@@ -107,7 +107,7 @@ impl EvictionTracker {
             reports.reads_logged_at = Some(now);
         }
         let keys_max = limits::EVICTED_PER_ENTRY_MAX;
-        Some(EvictionDirective { policy, bytes_max, keys_max, reads, namespace_reads })
+        Some(EvictionLimitsAndReads { policy, bytes_max, keys_max, reads, namespace_reads })
     }
 
     pub(crate) fn record_namespace_hit(&self, index: usize, key: &[u8]) {
@@ -130,20 +130,22 @@ impl EvictionTracker {
     }
 
     fn is_tracking_reads(&self) -> bool {
-        (self.replica.capacity.enforced_limit().is_some() || self.has_remote_budget.load(Ordering::Relaxed))
-            && self.replica.capacity.policy().tracks_usage()
+        (self.replica.capacity.eviction_limit_if_half_full().is_some()
+            || self.has_remote_budget.load(Ordering::Relaxed))
+            && self.replica.capacity.policy().needs_access_stats()
     }
 
     /// Whether an entry is needed even without writes.
-    fn needs_entry(&self) -> bool {
-        let is_over_quota = self.replica.read_content().state.namespaces().over_quota().next().is_some();
+    fn needs_eviction_log_entry(&self) -> bool {
+        let is_over_quota =
+            self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
         let bytes = self.replica.state_bytes();
         let reports = self.lock_reports();
         let has_reads = self.is_tracking_reads() && !reports.reads.is_empty() || !reports.namespace_reads.is_empty();
         is_over_quota || has_reads || reports.budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 
-    fn lock_reports(&self) -> MutexGuard<'_, EvictionReports> {
+    fn lock_reports(&self) -> MutexGuard<'_, ReportedBudgetsAndKeyReads> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -151,8 +153,8 @@ impl EvictionTracker {
 impl Shard {
     /// Returns what the replica holds that `policy` may evict, and how cold that is.
     pub(crate) fn memory_usage(&self, policy: EvictionPolicy) -> ReplicaMemoryUsage {
-        let now = self.time().time_to_report();
-        let content = self.content();
+        let now = self.time().current_log_time();
+        let content = self.read_applied_state();
         let (state, recency) = (&content.state, self.inner.replica.lock_recency());
         let now = now.unwrap_or_default().max(state.now());
         let sample = state.sample_evictable(policy).into_iter();
@@ -165,25 +167,25 @@ impl Shard {
         }
     }
 
-    pub(crate) fn set_warm(&self, is_warm: bool) {
+    pub(crate) fn set_has_recently_used_keys(&self, is_warm: bool) {
         self.inner.eviction.is_warm.store(is_warm, Ordering::Relaxed);
     }
 
     /// Records a node's limit on how much the shard may grow from now, or how much it must shrink.
-    pub(crate) fn limit_growth(&self, node: NodeId, growth: i64) {
+    pub(crate) fn record_node_memory_budget(&self, node: NodeId, growth: i64) {
         let evicting = &self.inner.eviction;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);
         let term = self.leadership().term;
         let mut reports = evicting.lock_reports();
-        reports.enter_term(term);
+        reports.clear_budgets_if_new_term(term);
         reports.budgets.insert(node, (bytes_max, Instant::now()));
         evicting.has_remote_budget.store(true, Ordering::Relaxed);
     }
 
     /// Ensures that reads and the budget reach the log even without writes.
     pub(crate) fn trigger_eviction_entry(&self) {
-        if self.is_leader() && self.inner.eviction.needs_entry() {
-            self.inner.proposer.request_tick();
+        if self.is_leader() && self.inner.eviction.needs_eviction_log_entry() {
+            self.inner.proposer.request_entry_even_if_empty();
         }
     }
 }

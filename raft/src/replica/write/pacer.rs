@@ -75,7 +75,7 @@ impl ProposalPacer {
     }
 
     /// Records that an entry's clients are about to get their replies, `took` after it was proposed.
-    pub(crate) fn record_replies(&self, commands: usize, took: Duration) {
+    pub(crate) fn expect_writes_after_replies(&self, commands: usize, took: Duration) {
         // A tick has no clients.
         if commands == 0 {
             return;
@@ -88,7 +88,7 @@ impl ProposalPacer {
 
     /// Waits until the round being collected is released. A shard calls it when it has a command and no entry
     /// outstanding.
-    pub(crate) async fn wait_for_round(&self) {
+    pub(crate) async fn linger_for_expected_writes(&self) {
         let number = self.lock_round().number;
         let latest = Instant::now() + limits::ROUND_WAIT_MAX;
         loop {
@@ -151,9 +151,9 @@ mod tests {
     /// Runs a round of `commands` commands, and replies to them.
     async fn run_round(pacer: &ProposalPacer, commands: usize) {
         queue_commands(pacer, commands);
-        pacer.wait_for_round().await;
+        pacer.linger_for_expected_writes().await;
         pacer.record_dequeued(commands);
-        pacer.record_replies(commands, ENTRY);
+        pacer.expect_writes_after_replies(commands, ENTRY);
     }
 
     #[tokio::test(start_paused = true)]
@@ -161,9 +161,9 @@ mod tests {
         let pacer = ProposalPacer::default();
         for _ in 0..100 {
             queue_commands(&pacer, 1);
-            assert!(poll!(Box::pin(pacer.wait_for_round())).is_ready());
+            assert!(poll!(Box::pin(pacer.linger_for_expected_writes())).is_ready());
             pacer.record_dequeued(1);
-            pacer.record_replies(1, ENTRY);
+            pacer.expect_writes_after_replies(1, ENTRY);
         }
     }
 
@@ -172,7 +172,7 @@ mod tests {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 1);
-        let mut turn = Box::pin(pacer.wait_for_round());
+        let mut turn = Box::pin(pacer.linger_for_expected_writes());
         assert!(poll!(&mut turn).is_pending());
         queue_commands(&pacer, 18);
         assert!(poll!(&mut turn).is_pending());
@@ -185,11 +185,11 @@ mod tests {
         let pacer = ProposalPacer::default();
         // Ten have an entry, ten wait for the next.
         queue_commands(&pacer, 10);
-        pacer.wait_for_round().await;
+        pacer.linger_for_expected_writes().await;
         pacer.record_dequeued(10);
         queue_commands(&pacer, 10);
-        pacer.record_replies(10, ENTRY);
-        let mut turn = Box::pin(pacer.wait_for_round());
+        pacer.expect_writes_after_replies(10, ENTRY);
+        let mut turn = Box::pin(pacer.linger_for_expected_writes());
         assert!(poll!(&mut turn).is_pending());
         queue_commands(&pacer, 9);
         assert!(poll!(&mut turn).is_pending());
@@ -202,11 +202,11 @@ mod tests {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 1);
-        assert!(poll!(Box::pin(pacer.wait_for_round())).is_pending());
-        pacer.wait_for_round().await;
+        assert!(poll!(Box::pin(pacer.linger_for_expected_writes())).is_pending());
+        pacer.linger_for_expected_writes().await;
         pacer.record_dequeued(1);
         queue_commands(&pacer, 1);
-        assert!(poll!(Box::pin(pacer.wait_for_round())).is_ready());
+        assert!(poll!(Box::pin(pacer.linger_for_expected_writes())).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
@@ -214,11 +214,11 @@ mod tests {
         for (took_ms, wait_ms) in [(8, 2), (4, 1), (800, 2)] {
             let pacer = ProposalPacer::default();
             queue_commands(&pacer, 20);
-            pacer.wait_for_round().await;
+            pacer.linger_for_expected_writes().await;
             pacer.record_dequeued(20);
-            pacer.record_replies(20, Duration::from_millis(took_ms));
+            pacer.expect_writes_after_replies(20, Duration::from_millis(took_ms));
             queue_commands(&pacer, 1);
-            let mut turn = Box::pin(pacer.wait_for_round());
+            let mut turn = Box::pin(pacer.linger_for_expected_writes());
             tokio::time::advance(Duration::from_millis(wait_ms) - Duration::from_nanos(1)).await;
             assert!(poll!(&mut turn).is_pending(), "after {took_ms} ms");
             tokio::time::advance(Duration::from_nanos(1)).await;
@@ -230,12 +230,12 @@ mod tests {
     async fn further_replies_do_not_extend_a_waiting_pacer_round() {
         let pacer = ProposalPacer::default();
         queue_commands(&pacer, 1);
-        pacer.record_replies(20, ENTRY);
-        let mut turn = Box::pin(pacer.wait_for_round());
+        pacer.expect_writes_after_replies(20, ENTRY);
+        let mut turn = Box::pin(pacer.linger_for_expected_writes());
         for _ in 0..4 {
             assert!(poll!(&mut turn).is_pending());
             tokio::time::advance(limits::ROUND_WAIT_MAX / 4).await;
-            pacer.record_replies(20, ENTRY);
+            pacer.expect_writes_after_replies(20, ENTRY);
         }
         assert!(poll!(&mut turn).is_ready());
     }
@@ -246,7 +246,7 @@ mod tests {
         run_round(&pacer, 20).await;
         tokio::time::advance(limits::ROUND_WAIT_MAX).await;
         queue_commands(&pacer, 1);
-        assert!(pacer.wait_for_round().now_or_never().is_some());
+        assert!(pacer.linger_for_expected_writes().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
@@ -254,7 +254,8 @@ mod tests {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 2);
-        let (mut first, mut second) = (Box::pin(pacer.wait_for_round()), Box::pin(pacer.wait_for_round()));
+        let (mut first, mut second) =
+            (Box::pin(pacer.linger_for_expected_writes()), Box::pin(pacer.linger_for_expected_writes()));
         assert!(poll!(&mut first).is_pending());
         assert!(poll!(&mut second).is_pending());
         queue_commands(&pacer, 18);
@@ -268,10 +269,11 @@ mod tests {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 2);
-        let (mut first, mut second) = (Box::pin(pacer.wait_for_round()), Box::pin(pacer.wait_for_round()));
+        let (mut first, mut second) =
+            (Box::pin(pacer.linger_for_expected_writes()), Box::pin(pacer.linger_for_expected_writes()));
         assert!(poll!(&mut first).is_pending());
         tokio::time::advance(limits::ROUND_WAIT_MAX / 2).await;
-        pacer.record_replies(20, ENTRY);
+        pacer.expect_writes_after_replies(20, ENTRY);
         assert!(poll!(&mut second).is_pending());
         tokio::time::advance(limits::ROUND_WAIT_MAX / 2).await;
         assert!(poll!(&mut second).is_pending(), "nobody has left yet");
@@ -283,11 +285,11 @@ mod tests {
     async fn pacer_does_not_wait_for_commands_dequeued_after_a_reply() {
         let pacer = ProposalPacer::default();
         queue_commands(&pacer, 5);
-        pacer.wait_for_round().await;
-        pacer.record_replies(1, ENTRY);
+        pacer.linger_for_expected_writes().await;
+        pacer.expect_writes_after_replies(1, ENTRY);
         pacer.record_dequeued(5);
         queue_commands(&pacer, 1);
-        assert!(poll!(Box::pin(pacer.wait_for_round())).is_ready());
+        assert!(poll!(Box::pin(pacer.linger_for_expected_writes())).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
@@ -296,8 +298,8 @@ mod tests {
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 1);
         let began = Instant::now();
-        let turn = pacer.wait_for_round();
-        let quick = async { pacer.record_replies(1, ENTRY / 8) };
+        let turn = pacer.linger_for_expected_writes();
+        let quick = async { pacer.expect_writes_after_replies(1, ENTRY / 8) };
         futures_util::join!(turn, quick);
         assert!(began.elapsed() < limits::ROUND_WAIT_MAX, "{:?}", began.elapsed());
     }
@@ -307,7 +309,8 @@ mod tests {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 2);
-        let (mut gone, mut turn) = (Box::pin(pacer.wait_for_round()), Box::pin(pacer.wait_for_round()));
+        let (mut gone, mut turn) =
+            (Box::pin(pacer.linger_for_expected_writes()), Box::pin(pacer.linger_for_expected_writes()));
         assert!(poll!(&mut gone).is_pending());
         drop(gone);
         pacer.record_dequeued(1);

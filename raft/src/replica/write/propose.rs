@@ -28,15 +28,15 @@ use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_state::entry::eviction::EVICTION_BYTES;
-use steadfast_state::entry::reply::CommandReply;
-use steadfast_state::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
-use steadfast_state::machine::effects::{ScriptEffects, ScriptReply};
+use steadfast_state::entry::reply::LogCommandReply;
+use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
+use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::eviction::EvictionTracker;
+use super::eviction::EvictionBudgetAndReadTracker;
 use super::pacer::ProposalPacer;
 use crate::mutant::Mutant;
 use crate::replica::counts::ShardCounters;
@@ -62,7 +62,7 @@ impl ProposalWithdrawalFlag {
 
 #[derive(Clone, Debug)]
 pub struct AppliedProposal {
-    pub reply: CommandReply,
+    pub reply: LogCommandReply,
     /// The term that the entry was proposed in.
     pub term: LeaderTerm,
     pub proposed_at: Instant,
@@ -96,12 +96,12 @@ pub(crate) struct ProposalHandle {
 
 /// The commands that are queued or part of an entry whose outcome is unknown.
 #[derive(Debug, Default)]
-struct InflightBytes {
+struct InflightProposalBytes {
     bytes: AtomicUsize,
     drained: Notify,
 }
 
-impl InflightBytes {
+impl InflightProposalBytes {
     /// Fails if `bytes` more would exceed the limit.
     fn try_acquire(&self, bytes: usize) -> bool {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -134,7 +134,7 @@ impl InflightBytes {
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
-    inflight: Arc<InflightBytes>,
+    inflight: Arc<InflightProposalBytes>,
     tick: Arc<Notify>,
     pacer: ProposalPacer,
 }
@@ -146,11 +146,11 @@ pub(crate) struct ProposeLoop {
     pub(crate) replica: Arc<SharedReplicaState>,
     time: Arc<ShardClock>,
     queue: mpsc::Receiver<Proposal>,
-    inflight: Arc<InflightBytes>,
+    inflight: Arc<InflightProposalBytes>,
     tick: Arc<Notify>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
-    eviction: Arc<EvictionTracker>,
+    eviction: Arc<EvictionBudgetAndReadTracker>,
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
     /// How many deadlines the last entry may have set.
@@ -163,10 +163,10 @@ pub(crate) fn proposal_queue(
     time: Arc<ShardClock>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
-    eviction: Arc<EvictionTracker>,
+    eviction: Arc<EvictionBudgetAndReadTracker>,
 ) -> (Proposer, ProposeLoop) {
     let (sender, queue) = mpsc::channel(limits::PROPOSALS_INFLIGHT_MAX);
-    let (inflight, tick) = (Arc::<InflightBytes>::default(), Arc::new(Notify::new()));
+    let (inflight, tick) = (Arc::<InflightProposalBytes>::default(), Arc::new(Notify::new()));
     let proposer =
         Proposer { queue: sender, inflight: Arc::clone(&inflight), tick: Arc::clone(&tick), pacer: pacer.clone() };
     let (left_over, replica) = (None, Arc::clone(eviction.replica()));
@@ -193,7 +193,7 @@ impl Proposer {
         command: LogCommand,
         reservation: WalReservation,
     ) -> Result<ProposalHandle, ProposalError> {
-        let bytes = codec::command_bytes(&command);
+        let bytes = codec::command_encoded_len(&command);
         if !self.inflight.try_acquire(bytes) {
             return Err(ProposalError::TooManyBytes);
         }
@@ -216,7 +216,7 @@ impl Proposer {
     }
 
     /// Requests an entry that advances the state's time. Calls are coalesced until it is proposed.
-    pub(crate) fn request_tick(&self) {
+    pub(crate) fn request_entry_even_if_empty(&self) {
         self.tick.notify_one();
     }
 
@@ -233,7 +233,7 @@ impl ProposeLoop {
             loop {
                 batch = match self.next_stamp() {
                     Some(stamp) => self.propose_batch(stamp, batch).await,
-                    None => self.reject_unproposed(batch.into_iter().map(|it| it.waiting)),
+                    None => self.fail_batch_as_not_leader(batch.into_iter().map(|it| it.waiting)),
                 };
                 if batch.is_empty() {
                     break;
@@ -253,7 +253,7 @@ impl ProposeLoop {
                     () = self.tick.notified() => return Some(self.dequeue_batch()),
                 }
             }
-            self.pacer.wait_for_round().await;
+            self.pacer.linger_for_expected_writes().await;
             let batch = self.dequeue_batch();
             if !batch.is_empty() {
                 return Some(batch);
@@ -292,37 +292,38 @@ impl ProposeLoop {
         let (commands, mut waiting): (Vec<_>, Vec<_>) = both.unzip();
         // So expiry keeps up with any rate of writes.
         let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
-        let entry = CommandBatchLogEntry { stamp, expired_max, eviction: None, commands };
+        let entry = TimestampedLogCommands { stamp, expired_max, eviction: None, commands };
         // A deposed leader must not inject a time of its own.
         let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
         if !entry.commands.iter().any(LogCommand::has_scripts) {
-            self.append_entry(entry, waiting, Vec::new(), leader).await;
+            self.propose_entry_and_await_apply(entry, waiting, Vec::new(), leader).await;
             return Vec::new();
         }
         let Some(effects) = self.run_scripts(entry, leader.as_ref()).await else {
-            return self.reject_unproposed(waiting);
+            return self.fail_batch_as_not_leader(waiting);
         };
-        let ScriptEffects { entry, script_replies, overflow } = effects;
+        let EntryWithScriptsResolved { entry, script_replies, overflow } = effects;
         let overflow = overflow.into_iter().zip(waiting.split_off(entry.commands.len()));
         let overflow = overflow.map(|(command, waiting)| Proposal { command, waiting }).collect();
-        self.append_entry(entry, waiting, script_replies, leader).await;
+        self.propose_entry_and_await_apply(entry, waiting, script_replies, leader).await;
         overflow
     }
 
     /// Hands one entry to openraft, as this leader if there is one, and waits until its outcome is known.
-    async fn append_entry(
+    async fn propose_entry_and_await_apply(
         &mut self,
-        mut entry: CommandBatchLogEntry,
+        mut entry: TimestampedLogCommands,
         waiting: Vec<ProposalWaiter>,
-        script_replies: Vec<Option<ScriptReply>>,
+        script_replies: Vec<Option<ScriptResultAndRevision>>,
         leader: Option<OpenraftLeaderId>,
     ) {
         // Scripts may have written more than their clients sent.
-        let commands_bytes = entry.commands.iter().map(codec::command_bytes).sum::<usize>();
+        let commands_bytes = entry.commands.iter().map(codec::command_encoded_len).sum::<usize>();
         let left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
         let term = leader.as_ref().map(types::term_from_leader_id).unwrap_or_default();
         entry.eviction = self.eviction.next_entry_eviction(term, left_bytes);
-        self.last_deadlines = entry.commands.iter().filter_map(LogCommand::as_write_request).map(deadlines_max).sum();
+        self.last_deadlines =
+            entry.commands.iter().filter_map(LogCommand::as_write_request).map(max_ttls_set_by_request).sum();
         let bytes = waiting.iter().map(|it| it.bytes).sum();
         if let Some(first) = waiting.first() {
             self.counts.record_queue_time(first.since.elapsed());
@@ -341,9 +342,9 @@ impl ProposeLoop {
         let responder = ProposalCallback(Box::new(move |result: ClientWriteResult<OpenraftTypeConfig>| {
             if result.is_ok() {
                 let took = proposed.elapsed();
-                counts.record_apply_latency(took);
+                counts.record_propose_to_apply_time(took);
                 // Before replying, or a client that returns at once would be counted twice.
-                pacer.record_replies(count, took);
+                pacer.expect_writes_after_replies(count, took);
             }
             send_replies(replies, script_replies, proposed, result);
             held.release(bytes);
@@ -367,7 +368,7 @@ impl ProposeLoop {
     /// reply.
     async fn mutant_reply_early(
         &self,
-        entry: &CommandBatchLogEntry,
+        entry: &TimestampedLogCommands,
         clients: Vec<ProposalReplySender>,
     ) -> Vec<ProposalReplySender> {
         let foretold = self.raft.with_state_machine(|machine: &mut StateMachineAdapter| {
@@ -394,7 +395,7 @@ impl ProposeLoop {
     }
 
     /// Rejects commands that were never part of an entry. Returns an empty batch.
-    fn reject_unproposed(&self, batch: impl IntoIterator<Item = ProposalWaiter>) -> Vec<Proposal> {
+    fn fail_batch_as_not_leader(&self, batch: impl IntoIterator<Item = ProposalWaiter>) -> Vec<Proposal> {
         for proposal in batch {
             self.inflight.release(proposal.bytes);
             // The client may have gone.
@@ -417,8 +418,8 @@ impl Drop for ProposeLoop {
 }
 
 /// Returns how many keys or fields a request may give a deadline.
-fn deadlines_max(request: &WriteRequest) -> u32 {
-    if let (WriteAtomicityMode::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
+fn max_ttls_set_by_request(request: &WriteRequest) -> u32 {
+    if let (SingleTxnOrBatchMode::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
         return 0;
     }
     let count = request.transaction_item_count() + request.calls().map(|call| call.args.len()).sum::<usize>();
@@ -428,7 +429,7 @@ fn deadlines_max(request: &WriteRequest) -> u32 {
 /// Sends each command its own reply, or all of them the same error.
 fn send_replies(
     clients: Vec<ProposalReplySender>,
-    script_replies: Vec<Option<ScriptReply>>,
+    script_replies: Vec<Option<ScriptResultAndRevision>>,
     proposed_at: Instant,
     result: ClientWriteResult<OpenraftTypeConfig>,
 ) {
@@ -440,7 +441,7 @@ fn send_replies(
             let script_replies = script_replies.into_iter().chain(std::iter::repeat(None));
             for ((client, reply), of_script) in clients.into_iter().zip(replies).zip(script_replies) {
                 let reply = match of_script {
-                    Some(of_script) => of_script.merge_into(&reply),
+                    Some(of_script) => of_script.substitute_result_in(&reply),
                     None => reply,
                 };
                 drop(client.send(Ok(AppliedProposal { reply, term, proposed_at })));

@@ -6,7 +6,7 @@
 //! changed by the time the entry is submitted, openraft rejects it.
 //!
 //! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
-//! of the state while writes go on ([`Shard::dry_run_scripts`]), and is proposed again only if it ends there. So an
+//! of the state while writes go on ([`Shard::dry_run_to_find_slow_scripts`]), and is proposed again only if it ends there. So an
 //! endless script delays others by the brief run alone.
 
 use std::io;
@@ -17,9 +17,9 @@ use steadfast_codec::limits;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::machine::effects::{ScriptEffects, ScriptReply};
+use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::propose::ProposeLoop;
@@ -45,9 +45,9 @@ impl ProposeLoop {
     /// Runs the scripts of an entry. `None`: this replica is not the confirmed leader.
     pub(crate) async fn run_scripts(
         &self,
-        entry: CommandBatchLogEntry,
+        entry: TimestampedLogCommands,
         leader: Option<&OpenraftLeaderId>,
-    ) -> Option<ScriptEffects> {
+    ) -> Option<EntryWithScriptsResolved> {
         let term = types::term_from_leader_id(leader?);
         let mut progress = self.replica.watch_progress();
         let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
@@ -62,18 +62,19 @@ impl ProposeLoop {
                     return (Err(BUSY), stage);
                 }
                 let (result, stage) = steadfast_lua::run_script(script, stage);
-                let is_full = capacity.would_exceed_limit(stage.data_bytes().saturating_sub(bytes), evictable_bytes);
-                let key_bytes_max = capacity.key_bytes_max();
+                let is_full =
+                    capacity.would_exceed_despite_eviction(stage.data_bytes().saturating_sub(bytes), evictable_bytes);
+                let key_bytes_max = capacity.max_stored_bytes_per_key();
                 let result = match () {
                     // It may have been about to delete what it has written.
                     () if result.as_ref().is_err_and(|it| it.kind() == FailureKind::Slow) => result,
                     () if is_full => Err(MEMORY_FULL_ERROR),
-                    () if key_bytes_max.is_some_and(|max| max < stage.grown_key_bytes()) => Err(KEY_FULL_ERROR),
+                    () if key_bytes_max.is_some_and(|max| max < stage.largest_grown_key_size()) => Err(KEY_FULL_ERROR),
                     () => result,
                 };
                 (result, stage)
             };
-            Ok::<_, io::Error>(state.run_scripts(entry, &mut run))
+            Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run))
         };
         let effects = self.replica.blocking_thread().run(run).await;
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
@@ -83,15 +84,19 @@ impl ProposeLoop {
 impl Shard {
     /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time to
     /// propose it with. `None`: other trials took until the deadline.
-    pub(crate) async fn dry_run_scripts(&self, batch: &WriteRequest, deadline: Instant) -> Option<ScriptTimeLimit> {
+    pub(crate) async fn dry_run_to_find_slow_scripts(
+        &self,
+        batch: &WriteRequest,
+        deadline: Instant,
+    ) -> Option<ScriptTimeLimit> {
         let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
         let turn = turn.await.ok()?;
-        let mut state = self.content().state.clone();
+        let mut state = self.read_applied_state().state.clone();
         // As a transaction it would have one reply, which does not say which script failed.
         let mut batch = batch.clone();
         batch.batch_options_mut()?.is_transaction = false;
         let commands = vec![LogCommand::Write(batch)];
-        let entry = CommandBatchLogEntry { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
@@ -99,10 +104,10 @@ impl Shard {
             let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
                 if budget.is_exhausted() { (Err(BUSY), stage) } else { steadfast_lua::run_script(script, stage) }
             };
-            Ok::<_, io::Error>(state.run_scripts(entry, &mut run).script_replies)
+            Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run).script_replies)
         });
         let replies = trial.await.expect("a panic in a trial is one of its request");
-        let outputs = replies.iter().flatten().flat_map(ScriptReply::call_replies);
+        let outputs = replies.iter().flatten().flat_map(ScriptResultAndRevision::call_replies);
         let failed = outputs.enumerate().filter_map(|(at, output)| {
             let why = output.failure()?;
             matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy).then(|| (at, why.clone()))

@@ -24,7 +24,7 @@ impl Shard {
         if Mutant::CasBeforeReplication.is_enabled()
             && let LogCommand::Write(request) = &mut command
             && request.batch_options().is_none()
-            && self.content().state.conditions_hold(request)
+            && self.read_applied_state().state.conditions_hold(request)
         {
             request.conditions.clear();
         }
@@ -38,15 +38,15 @@ impl Shard {
 
     /// Returns what a command would add if it were applied now. It is tried on a copy, off the runtime if it is slow.
     pub(crate) async fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
-        let state = self.content().state.clone();
+        let state = self.read_applied_state().state.clone();
         if state.estimate_command_steps(command) <= limits::QUICK_STEPS_MAX {
-            return state.estimate_growth(command);
+            return state.measure_growth_by_dry_run(command);
         }
         let (permit, command) = (Arc::clone(&self.inner.long_reads).acquire_owned().await, command.clone());
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here because the work continues if the client disconnects.
             let _permit = permit;
-            Ok::<_, io::Error>(state.estimate_growth(&command))
+            Ok::<_, io::Error>(state.measure_growth_by_dry_run(&command))
         });
         trial.await.expect("a panic in a trial is one of its request")
     }

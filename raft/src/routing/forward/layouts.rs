@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   listed   key bytes16 | content | revision u64 | option expires in ms u64
-//!   content  0 not wanted | 1 value | 2 type u8 | 0, or 1 items u32 | item ... (see [`Collection::put_item`])
+//!   content  0 not wanted | 1 value | 2 type u8 | 0, or 1 items u32 | item ... (see [`Collection::encode_item`])
 //! ```
 
 use steadfast_codec::types::{NodeId, TtlMs};
@@ -10,13 +10,13 @@ use steadfast_codec::{
     ByteSink, ByteSource, ConvertingCodec, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, MILLIS64,
     OptionalValueCodec, U16PrefixedBytesCodec, layout, limits,
 };
-use steadfast_state::values::collection::{Collection, KeyContent, ValueEncoding, ValueType};
+use steadfast_state::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
 
 use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, ReadConsistency, RequestRefusal, ResponseHeader,
     UnknownOutcomeCause,
 };
-use crate::replica::read::scan::{KeyScanRequest, ListedKey, ShardScanPage};
+use crate::replica::read::scan::{KeyScanRangeAndLimits, ListedKey, ShardScanPage};
 
 /// A key's remaining TTL. Unlike a command's TTL, it is not validated.
 const EXPIRES_IN: OptionalValueCodec<ConvertingCodec<TtlMs, u64>> =
@@ -84,12 +84,14 @@ const CONTENT_OMITTED: u8 = 0;
 const CONTENT_VALUE: u8 = 1;
 const CONTENT_COLLECTION: u8 = 2;
 
-layout!(struct KeyScanRequest { from: U16PrefixedBytesCodec, prefix: U16PrefixedBytesCodec, keys_max, bytes_max, with_values });
+layout!(struct KeyScanRangeAndLimits { from: U16PrefixedBytesCodec, prefix: U16PrefixedBytesCodec, keys_max, bytes_max, with_values });
 layout!(struct ShardScanPage { covered_up_to: OptionalValueCodec(U16PrefixedBytesCodec), applied, log_time, epoch, keys: LIST32 });
 
 /// Also checks its limits.
-pub(in crate::routing) fn decode_scan_request(input: &mut impl ByteSource) -> Result<KeyScanRequest, DecodeError> {
-    let scan: KeyScanRequest = input.read()?;
+pub(in crate::routing) fn decode_scan_request(
+    input: &mut impl ByteSource,
+) -> Result<KeyScanRangeAndLimits, DecodeError> {
+    let scan: KeyScanRangeAndLimits = input.read()?;
     let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
     if !fits(scan.keys_max, limits::PAGE_KEYS_MAX) || !fits(scan.bytes_max, limits::SCAN_PAGE_BYTES_MAX) {
         return Err(DecodeError::OutOfBounds { what: "bound of a scan" });
@@ -106,9 +108,9 @@ impl Encode for ListedKey {
             (ValueType::String, _) => CONTENT_OMITTED.put(out),
             (_, Some(KeyContent::Collection(collection))) => {
                 (CONTENT_COLLECTION, collection.encoding(), true).put(out);
-                collection.put(out);
+                collection.encode_into(out);
             }
-            (kind, None) => (CONTENT_COLLECTION, ValueEncoding::without_field_ttls(kind), false).put(out),
+            (kind, None) => (CONTENT_COLLECTION, ValueTypeAndFieldTtlFlag::without_field_ttls(kind), false).put(out),
         }
         self.revision.put(out);
         EXPIRES_IN.put(&self.expires_in, out);
@@ -122,8 +124,8 @@ impl Decode for ListedKey {
             CONTENT_OMITTED => (ValueType::String, None),
             CONTENT_VALUE => (ValueType::String, Some(KeyContent::Value(input.read()?))),
             CONTENT_COLLECTION => {
-                let (form, is_there): (ValueEncoding, bool) = input.read()?;
-                let collection = is_there.then(|| Collection::get(form, input)).transpose()?;
+                let (form, is_there): (ValueTypeAndFieldTtlFlag, bool) = input.read()?;
+                let collection = is_there.then(|| Collection::decode_from(form, input)).transpose()?;
                 (form.kind, collection.map(KeyContent::Collection))
             }
             tag => return Err(DecodeError::UnknownTag { what: "content", tag }),

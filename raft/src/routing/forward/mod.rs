@@ -68,15 +68,15 @@ pub(super) mod response_tag {
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {
-    struct RequestEnvelope<'a, R>(&'a R, Duration);
-    impl<R: ShardRequest> Encode for RequestEnvelope<'_, R> {
+    struct RequestWithTimeout<'a, R>(&'a R, Duration);
+    impl<R: ShardRequest> Encode for RequestWithTimeout<'_, R> {
         fn put(&self, out: &mut impl ByteSink) {
             (VERSION, HOP).put(out);
             MILLIS32.put(&self.1, out);
             self.0.encode_request(out);
         }
     }
-    RequestEnvelope(request, left).to_bytes()
+    RequestWithTimeout(request, left).to_bytes()
 }
 
 /// Reads what precedes a request, and returns the time that it has left.
@@ -89,8 +89,8 @@ pub(super) fn decode_request_header(input: &mut Bytes) -> Result<Duration, Decod
 }
 
 pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptResult<R::Response>) -> Bytes {
-    struct ResponseEnvelope<'a, R: ShardRequest>(&'a R, &'a AttemptResult<R::Response>);
-    impl<R: ShardRequest> Encode for ResponseEnvelope<'_, R> {
+    struct ForwardedResultEncoder<'a, R: ShardRequest>(&'a R, &'a AttemptResult<R::Response>);
+    impl<R: ShardRequest> Encode for ForwardedResultEncoder<'_, R> {
         fn put(&self, out: &mut impl ByteSink) {
             VERSION.put(out);
             match self.1 {
@@ -99,7 +99,7 @@ pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptRes
             }
         }
     }
-    ResponseEnvelope(request, verdict).to_bytes()
+    ForwardedResultEncoder(request, verdict).to_bytes()
 }
 
 fn encode_error(error: &ServeAttemptError, out: &mut impl ByteSink) {

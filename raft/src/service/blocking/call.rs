@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_state::commands::wait::{BlockedKey, BlockingSpec};
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -37,7 +37,7 @@ pub struct BlockingCall {
     queues: Arc<BlockedClientQueues>,
     /// Acts for the client, whose rights may change while it waits.
     node: Node,
-    call: RedisCall,
+    call: RedisOpcodeAndArgs,
     wait: BlockingSpec,
     deadline: Option<Instant>,
     /// Whether the keys were seen empty since it arrived, which makes nil a correct reply.
@@ -55,13 +55,13 @@ pub enum WakeReason {
 }
 
 impl BlockingCall {
-    /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
-    pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
+    /// Prepares a call, with what [`RedisOpcodeAndArgs::blocking_spec`] has returned for it.
+    pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisOpcodeAndArgs, wait: BlockingSpec) -> Self {
         Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
     }
 
     /// Returns the call.
-    pub fn call(&self) -> &RedisCall {
+    pub fn call(&self) -> &RedisOpcodeAndArgs {
         &self.call
     }
 
@@ -71,8 +71,8 @@ impl BlockingCall {
     }
 
     /// Starts its timeout, and returns its reply if it need not wait.
-    pub async fn start(&mut self) -> Result<Option<CallReply>, RequestError> {
-        self.resolve_last_ids().await?;
+    pub async fn try_without_blocking(&mut self) -> Result<Option<RedisReply>, RequestError> {
+        self.resolve_xread_dollar_ids().await?;
         self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
         self.try_pop_immediately().await
     }
@@ -102,14 +102,14 @@ impl BlockingCall {
         &mut self,
         place: &WaitQueueTicket,
         turn: WakeReason,
-    ) -> Result<Option<CallReply>, RequestError> {
+    ) -> Result<Option<RedisReply>, RequestError> {
         let call = match turn {
             WakeReason::Key(key) => self.call.restrict_to_key(&key),
-            WakeReason::Timeout if self.saw_nothing => return Ok(Some(CallReply::Nil)),
+            WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
             // Other clients always came first, or the checks failed.
-            WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(CallReply::Nil))),
+            WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
         };
-        match place.run_pop_in_order(self.try_pop(call)).await {
+        match place.start_pop_then_wake_next(self.try_pop(call)).await {
             Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
             Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
             ended => return ended,
@@ -119,8 +119,8 @@ impl BlockingCall {
     }
 
     /// Resolves the ids after which a client waits for new stream entries.
-    async fn resolve_last_ids(&mut self) -> Result<(), RequestError> {
-        let (places, mut calls): (Vec<_>, Vec<_>) = self.call.unresolved_last_ids().into_iter().unzip();
+    async fn resolve_xread_dollar_ids(&mut self) -> Result<(), RequestError> {
+        let (places, mut calls): (Vec<_>, Vec<_>) = self.call.xinfo_calls_for_dollar_ids().into_iter().unzip();
         if calls.is_empty() {
             return Ok(());
         }
@@ -132,11 +132,11 @@ impl BlockingCall {
             let infos = response.body;
             calls.drain(..infos.len());
             for (info, place) in infos.into_iter().zip(&mut places) {
-                let parts = if let CallReply::Map(parts) = info { parts } else { Vec::new() };
-                let is_last = |name: &CallReply| *name == CallReply::Bytes("last-generated-id".into());
+                let parts = if let RedisReply::Map(parts) = info { parts } else { Vec::new() };
+                let is_last = |name: &RedisReply| *name == RedisReply::Bytes("last-generated-id".into());
                 let last = parts.into_iter().find(|(name, _)| is_last(name));
                 self.call.args[place] = match last {
-                    Some((_, CallReply::Bytes(id))) => id,
+                    Some((_, RedisReply::Bytes(id))) => id,
                     // There is no such stream yet.
                     Some(_) | None => "0-0".into(),
                 };
@@ -147,7 +147,7 @@ impl BlockingCall {
     }
 
     /// Pops if there is an item and no earlier waiter.
-    async fn try_pop_immediately(&mut self) -> Result<Option<CallReply>, RequestError> {
+    async fn try_pop_immediately(&mut self) -> Result<Option<RedisReply>, RequestError> {
         // The local replica's state is a free hint.
         let hint = ReadConsistency::Stale { max_staleness: None, min_applied: None };
         let mut found = self.find_ready_key(hint).await.unwrap_or(None);
@@ -168,7 +168,7 @@ impl BlockingCall {
     async fn find_ready_key(
         &mut self,
         consistency: ReadConsistency,
-    ) -> Result<Option<(BlockedKey, bool)>, RequestError> {
+    ) -> Result<Option<(BlockingKeyAndProbe, bool)>, RequestError> {
         let started = Instant::now();
         let mut calls = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
         let deadline = started + limits::READ_TIMEOUT_DEFAULT;
@@ -176,18 +176,18 @@ impl BlockingCall {
         self.execution_time += started.elapsed();
         let outputs = answered?.body;
         let mut found = self.wait.keys.iter().zip(outputs);
-        let found = found.find(|(_, it)| !matches!(it, CallReply::Integer(0) | CallReply::Nil));
-        Ok(found.map(|(awaited, it)| (awaited.clone(), !matches!(it, CallReply::Failed(_)))))
+        let found = found.find(|(_, it)| !matches!(it, RedisReply::Integer(0) | RedisReply::Nil));
+        Ok(found.map(|(awaited, it)| (awaited.clone(), !matches!(it, RedisReply::Failed(_)))))
     }
 
     /// Pops. `None`: there was nothing.
-    async fn try_pop(&mut self, call: RedisCall) -> Result<Option<CallReply>, RequestError> {
+    async fn try_pop(&mut self, call: RedisOpcodeAndArgs) -> Result<Option<RedisReply>, RequestError> {
         let started = Instant::now();
         let deadline = started + limits::WRITE_TIMEOUT_DEFAULT;
         let answered = self.node.run_calls(&mut vec![call], ReadConsistency::default(), deadline).await;
         self.execution_time += started.elapsed();
         let response = answered?.body.into_iter().next();
-        Ok(response.filter(|response| *response != CallReply::Nil))
+        Ok(response.filter(|response| *response != RedisReply::Nil))
     }
 }
 

@@ -14,4 +14,4 @@ pub(crate) mod waiter;
 
 pub use call::{BlockingCall, WakeReason};
 pub use queues::{BlockedClientQueues, WaitQueueTicket};
-pub use read::{CacheFillLeaseDurations, GetOrLeaseResult, LongPollRead, LongPollReadError};
+pub use read::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollRead, LongPollReadError};

@@ -31,14 +31,14 @@ use bytes::Bytes;
 use futures_util::future::join;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
-use steadfast_state::commands::wait::{BlockedKey, BlockingSpec};
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use super::waiter::{KeyWaiter, Waiting, wait_for_key};
+use super::waiter::{KeyWaitOrRedirect, KeyWaiter, wait_for_key};
 use crate::node::api::{ReadConsistency, RequestError};
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
@@ -74,9 +74,9 @@ struct BlockedClientTable {
     entries: usize,
     /// How many turns there have been.
     turns_given: usize,
-    key_queues: BTreeMap<BlockedKey, KeyWaiterQueue>,
+    key_queues: BTreeMap<BlockingKeyAndProbe, KeyWaiterQueue>,
     /// The clients that have a turn, and on which key.
-    turns: BTreeMap<u64, BlockedKey>,
+    turns: BTreeMap<u64, BlockingKeyAndProbe>,
     /// Clients that are being sent output, or join or leave in steps: others do not wait for them.
     busy: BTreeSet<u64>,
 }
@@ -102,7 +102,7 @@ pub struct WaitQueueTicket {
     /// How many keys it counts for.
     keys: usize,
     /// The queues that it is in.
-    awaited: Vec<BlockedKey>,
+    awaited: Vec<BlockingKeyAndProbe>,
     wakeup: Arc<Notify>,
 }
 
@@ -118,7 +118,7 @@ impl BlockedClientQueues {
         self.state().clients
     }
 
-    pub(super) fn is_awaited(&self, awaited: &BlockedKey) -> bool {
+    pub(super) fn is_awaited(&self, awaited: &BlockingKeyAndProbe) -> bool {
         self.state().key_queues.contains_key(awaited)
     }
 
@@ -126,7 +126,7 @@ impl BlockedClientQueues {
         self.state().key_queues.len()
     }
 
-    pub fn turns_given(&self) -> usize {
+    pub fn total_wakeups_granted(&self) -> usize {
         self.state().turns_given
     }
 
@@ -139,7 +139,7 @@ impl BlockedClientQueues {
     }
 
     /// Gives turns to the earliest waiters, one per item.
-    fn grant_turns(&self, awaited: &BlockedKey, items: usize) {
+    fn wake_one_waiter_per_item(&self, awaited: &BlockingKeyAndProbe, items: usize) {
         let mut all = self.state();
         let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = key_queues.get_mut(awaited) else { return };
@@ -166,7 +166,7 @@ impl BlockedClientQueues {
 
 impl BlockedClientTable {
     /// Returns the key of a client's turn, once all earlier clients have submitted their pops.
-    fn key_to_pop(&self, number: u64) -> Option<Bytes> {
+    fn granted_key_if_clients_turn(&self, number: u64) -> Option<Bytes> {
         let awaited = self.turns.get(&number)?;
         let starting = &self.key_queues.get(awaited)?.starting;
         let is_next = starting.first() == Some(&number) || !starting.contains(&number);
@@ -184,7 +184,7 @@ impl BlockedClientTable {
     }
 
     /// Removes a client from these queues, and ends its turn.
-    fn leave(&mut self, number: u64, queues: &[BlockedKey]) {
+    fn leave(&mut self, number: u64, queues: &[BlockingKeyAndProbe]) {
         self.end_turn(number);
         for awaited in queues {
             let Some(line) = self.key_queues.get_mut(awaited) else { continue };
@@ -234,13 +234,17 @@ impl WaitQueueTicket {
         Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default() })
     }
 
-    fn join_key_queues(&mut self, step: &[BlockedKey]) {
+    fn join_key_queues(&mut self, step: &[BlockingKeyAndProbe]) {
         let mut all = self.queues.state();
         self.awaited.extend_from_slice(step);
         for awaited in step {
             let line = all.key_queues.entry(awaited.clone()).or_insert_with(|| {
                 let recheck = Arc::new(Notify::new());
-                let watch = spawn(watch_key(Arc::clone(&self.queues), awaited.clone(), Arc::clone(&recheck)));
+                let watch = spawn(wake_waiters_as_items_arrive(
+                    Arc::clone(&self.queues),
+                    awaited.clone(),
+                    Arc::clone(&recheck),
+                ));
                 KeyWaiterQueue { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), recheck, watch }
             });
             // A new watch checks by itself.
@@ -268,7 +272,7 @@ impl WaitQueueTicket {
         // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
         loop {
-            let key = self.queues.state().key_to_pop(self.number);
+            let key = self.queues.state().granted_key_if_clients_turn(self.number);
             if let Some(key) = key {
                 return key;
             }
@@ -277,7 +281,7 @@ impl WaitQueueTicket {
     }
 
     /// Runs a turn's pop. Its first poll submits it to its shard, and then the next pop may follow.
-    pub(super) async fn run_pop_in_order<T>(&self, pop: impl Future<Output = T>) -> T {
+    pub(super) async fn start_pop_then_wake_next<T>(&self, pop: impl Future<Output = T>) -> T {
         let let_next_start = async { self.queues.state().wake_next_starting_client(self.number) };
         join(pop, let_next_start).await.0
     }
@@ -311,7 +315,11 @@ impl Drop for WaitQueueTicket {
 }
 
 /// Gives turns to a queue's clients for as long as the queue exists.
-async fn watch_key(queues: Arc<BlockedClientQueues>, awaited: BlockedKey, check_requested: Arc<Notify>) {
+async fn wake_waiters_as_items_arrive(
+    queues: Arc<BlockedClientQueues>,
+    awaited: BlockingKeyAndProbe,
+    check_requested: Arc<Notify>,
+) {
     let watch =
         BlockedKeyWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
     let mut registration = None;
@@ -322,7 +330,7 @@ async fn watch_key(queues: Arc<BlockedClientQueues>, awaited: BlockedKey, check_
 
 struct BlockedKeyWatcher<'a> {
     queues: &'a BlockedClientQueues,
-    awaited: BlockedKey,
+    awaited: BlockingKeyAndProbe,
     check_requested: Arc<Notify>,
     /// For a check that nothing has asked for.
     permit: Option<SemaphorePermit<'a>>,
@@ -337,8 +345,8 @@ impl KeyWaiter for BlockedKeyWatcher<'_> {
     fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
         let key = Key::try_from(self.awaited.key.clone()).expect("it was checked to be a key");
         *registration = match self.queues.node.register_shared_key_wait(&key) {
-            Ok(Waiting::Local(registration)) => Some(registration),
-            Ok(Waiting::Redirect(_)) | Err(_) => None,
+            Ok(KeyWaitOrRedirect::Local(registration)) => Some(registration),
+            Ok(KeyWaitOrRedirect::Redirect(_)) | Err(_) => None,
         };
     }
 
@@ -366,23 +374,23 @@ impl KeyWaiter for BlockedKeyWatcher<'_> {
         // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
-        self.queues.grant_turns(&self.awaited, items.unwrap_or(0));
+        self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0));
         self.last_check_succeeded = Some(items.is_some());
         Ok(None)
     }
 }
 
 /// Counts the available items. `None`: unknown.
-async fn count_available(node: &Node, awaited: &BlockedKey) -> Option<usize> {
+async fn count_available(node: &Node, awaited: &BlockingKeyAndProbe) -> Option<usize> {
     let mut calls = vec![awaited.probe.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
     match node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await {
         Ok(response) => match response.body.first() {
-            Some(CallReply::Integer(count)) => usize::try_from(*count).ok(),
+            Some(RedisReply::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.
-            Some(CallReply::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
+            Some(RedisReply::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
             // The key holds another type: nothing to pop.
-            Some(CallReply::Failed(_) | CallReply::Nil) | None => Some(0),
+            Some(RedisReply::Failed(_) | RedisReply::Nil) | None => Some(0),
             // A read consumes nothing, so wake all.
             Some(_) => Some(usize::MAX),
         },

@@ -22,11 +22,11 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 
-use super::waiter::{KeyWaiter, Waiting, wait_for_key};
+use super::waiter::{KeyWaitOrRedirect, KeyWaiter, wait_for_key};
 use crate::node::api::{
     ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, Redirect, RequestError, RequestRefusal, ShardResponse,
 };
@@ -63,7 +63,7 @@ pub enum LongPollReadError {
 
 /// The duration of a lease, and how stale a value may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CacheFillLeaseDurations {
+pub struct FillLeaseAndStaleDurations {
     /// How long the client may take.
     pub lease: Duration,
     /// How stale a value may be during a refresh.
@@ -92,7 +92,7 @@ impl Node {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<ShardResponse<Option<FoundKey>>, LongPollReadError> {
         let stop = pin!(stop);
-        let mut reader = BlockingKeyReader::new(self, read, stop);
+        let mut reader = LongPollReadState::new(self, read, stop);
         let registration = reader.register_waiter()?;
         Ok(wait_for_key(KeyChangeWaiter { reader, is_wanted }, registration).await?)
     }
@@ -101,14 +101,14 @@ impl Node {
     pub async fn get_or_lease(
         &self,
         read: LongPollRead<'_>,
-        times: CacheFillLeaseDurations,
+        times: FillLeaseAndStaleDurations,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<GetOrLeaseResult, LongPollReadError> {
         let stop = pin!(stop);
-        let mut reader = BlockingKeyReader::new(self, read, stop);
+        let mut reader = LongPollReadState::new(self, read, stop);
         // A hit needs no registration.
-        let (response, is_last) = reader.get().await?;
-        if let Some((lease, stale)) = times.try_accept_read(read.key, &response, is_last) {
+        let (response, is_last) = reader.get_with_wait_expired_flag().await?;
+        if let Some((lease, stale)) = times.lease_and_staleness_if_usable(read.key, &response, is_last) {
             return Ok(GetOrLeaseResult { read: response, lease, stale });
         }
         let registration = reader.register_waiter()?;
@@ -117,7 +117,7 @@ impl Node {
 }
 
 /// What both kinds of read share: their key, and when they read it next and last.
-struct BlockingKeyReader<'a, S> {
+struct LongPollReadState<'a, S> {
     node: &'a Node,
     read: LongPollRead<'a>,
     deadline: Instant,
@@ -127,7 +127,7 @@ struct BlockingKeyReader<'a, S> {
     polling: Option<SemaphorePermit<'static>>,
 }
 
-impl<'a, S: Future<Output = ()>> BlockingKeyReader<'a, S> {
+impl<'a, S: Future<Output = ()>> LongPollReadState<'a, S> {
     fn new(node: &'a Node, read: LongPollRead<'a>, stop: Pin<&'a mut S>) -> Self {
         Self { node, read, deadline: Instant::now() + read.wait_max, stop, next_read: None, polling: None }
     }
@@ -135,18 +135,18 @@ impl<'a, S: Future<Output = ()>> BlockingKeyReader<'a, S> {
     /// Registers at the local replica, or else as one that polls.
     fn register_waiter(&mut self) -> Result<Option<KeyWaitRegistration>, LongPollReadError> {
         match self.node.register_key_wait(self.read.key)? {
-            Waiting::Local(registration) => Ok(Some(registration)),
-            Waiting::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
+            KeyWaitOrRedirect::Local(registration) => Ok(Some(registration)),
+            KeyWaitOrRedirect::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
                 let full = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
                 self.polling = Some(POLLERS.try_acquire().or(Err(full))?);
                 Ok(None)
             }
-            Waiting::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
+            KeyWaitOrRedirect::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
         }
     }
 
     /// Reads the key. Also returns whether the time was up before.
-    async fn get(&mut self) -> Result<(ShardResponse<Option<FoundKey>>, bool), RequestError> {
+    async fn get_with_wait_expired_flag(&mut self) -> Result<(ShardResponse<Option<FoundKey>>, bool), RequestError> {
         let began = Instant::now();
         let (key, deadline) = (self.read.key.clone(), began + self.read.timeout);
         Ok((self.node.get(key, ReadConsistency::Linearizable, deadline).await?, self.deadline <= began))
@@ -164,7 +164,7 @@ impl<'a, S: Future<Output = ()>> BlockingKeyReader<'a, S> {
 }
 
 struct KeyChangeWaiter<'a, S, F> {
-    reader: BlockingKeyReader<'a, S>,
+    reader: LongPollReadState<'a, S>,
     is_wanted: F,
 }
 
@@ -176,7 +176,7 @@ impl<S: Future<Output = ()>, F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for Key
     }
 
     async fn check(&mut self, _is_woken: bool) -> Result<Option<ShardResponse<Option<FoundKey>>>, RequestError> {
-        let (response, is_last) = self.reader.get().await?;
+        let (response, is_last) = self.reader.get_with_wait_expired_flag().await?;
         let expires_in = response.body.as_ref().and_then(|found| found.expires_in);
         let expiry = expires_in.map(|TtlMs(ms)| Instant::now() + Duration::from_millis(ms));
         self.reader.next_read = Some(expiry.unwrap_or(self.reader.deadline));
@@ -185,8 +185,8 @@ impl<S: Future<Output = ()>, F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for Key
 }
 
 struct CacheFillLeaseWaiter<'a, S> {
-    reader: BlockingKeyReader<'a, S>,
-    times: CacheFillLeaseDurations,
+    reader: LongPollReadState<'a, S>,
+    times: FillLeaseAndStaleDurations,
     /// When the lease of another client ends.
     other_lease_ends_at: Option<Instant>,
 }
@@ -204,12 +204,12 @@ impl<S: Future<Output = ()>> KeyWaiter for CacheFillLeaseWaiter<'_, S> {
         if is_woken || self.reader.polling.is_some() {
             self.other_lease_ends_at = None;
         }
-        let (read, is_last) = self.reader.get().await?;
-        if let Some((lease, stale)) = self.times.try_accept_read(key, &read, is_last) {
+        let (read, is_last) = self.reader.get_with_wait_expired_flag().await?;
+        if let Some((lease, stale)) = self.times.lease_and_staleness_if_usable(key, &read, is_last) {
             return Ok(Some(GetOrLeaseResult { read, lease, stale }));
         }
         if read.body.is_none() && self.other_lease_ends_at.is_none_or(|end| end <= began) {
-            let asked = request_lease(self.reader.node, key, self.times.lease, began + timeout);
+            let asked = request_cache_fill_lease(self.reader.node, key, self.times.lease, began + timeout);
             let Some(number) = asked.await? else {
                 self.reader.next_read = None;
                 return Ok(None);
@@ -226,7 +226,7 @@ impl<S: Future<Output = ()>> KeyWaiter for CacheFillLeaseWaiter<'_, S> {
 
 /// Asks the key's shard for a lease. Returns its revision, or the negated milliseconds for which another client has it;
 /// `None` if the key exists.
-async fn request_lease(
+async fn request_cache_fill_lease(
     node: &Node,
     key: &Key,
     lease: Duration,
@@ -237,14 +237,14 @@ async fn request_lease(
     let call = node.validate_call(operation, args).expect("both words were checked");
     let answered = node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline).await?;
     Ok(match answered.body.first() {
-        Some(CallReply::Integer(number)) => Some(*number),
+        Some(RedisReply::Integer(number)) => Some(*number),
         _ => None,
     })
 }
 
-impl CacheFillLeaseDurations {
+impl FillLeaseAndStaleDurations {
     /// Returns the lease to refresh a value and its staleness, unless the client must wait.
-    fn try_accept_read(
+    fn lease_and_staleness_if_usable(
         &self,
         key: &Key,
         read: &ShardResponse<Option<FoundKey>>,

@@ -37,7 +37,7 @@ mod relay;
 mod survey;
 
 pub use registry::{
-    MessageDelivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError,
+    MessageWithMatchedPattern, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError,
 };
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
@@ -81,7 +81,7 @@ impl Node {
     }
 
     pub fn local_subscription_count(&self, interest: SubscriptionKind) -> usize {
-        self.inner.channels.registry.name_count(interest)
+        self.inner.channels.registry.distinct_channel_count(interest)
     }
 
     /// Sends a message to all subscribers of a channel, and returns how many of them are at this node.
@@ -201,10 +201,11 @@ mod tests {
     /// Returns each payload, behind its pattern if there is one.
     fn drain_messages(subscriber: &mut Subscriber) -> Vec<String> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let heard = subscriber.take_messages(usize::MAX).iter().map(|MessageDelivery { message, pattern }| {
-            let pattern = pattern.as_ref().map_or_else(String::new, |it| format!("{}: ", text(it)));
-            pattern + &text(&message.payload)
-        });
+        let heard =
+            subscriber.take_messages(usize::MAX).iter().map(|MessageWithMatchedPattern { message, pattern }| {
+                let pattern = pattern.as_ref().map_or_else(String::new, |it| format!("{}: ", text(it)));
+                pattern + &text(&message.payload)
+            });
         heard.collect()
     }
 

@@ -98,7 +98,7 @@ pub struct Subscriber {
     names: [BTreeSet<Bytes>; 3],
     /// What they take.
     bytes: usize,
-    taken: Vec<MessageDelivery>,
+    taken: Vec<MessageWithMatchedPattern>,
     /// Rights that are known to allow all its subscriptions.
     permitted_by: Option<UserRights>,
 }
@@ -142,7 +142,7 @@ impl SubscriptionRegistry {
     ) -> usize {
         let count = to.len();
         for (backlog, pattern) in to {
-            backlog.push(MessageDelivery::new(message, pattern));
+            backlog.push(MessageWithMatchedPattern::new(message, pattern));
         }
         self.drop_slowest_subscribers();
         count
@@ -174,7 +174,7 @@ impl SubscriptionRegistry {
         fitting.cloned().collect()
     }
 
-    pub(super) fn name_count(&self, interest: SubscriptionKind) -> usize {
+    pub(super) fn distinct_channel_count(&self, interest: SubscriptionKind) -> usize {
         self.lock_table().names[interest as usize].len()
     }
 
@@ -259,7 +259,7 @@ impl Subscriber {
 
     pub fn unsubscribe(&mut self, interest: SubscriptionKind, name: &[u8]) {
         if self.names[interest as usize].remove(name) {
-            self.bytes -= self.registry.lock_table().remove(interest, name, self.backlog.number);
+            self.bytes -= self.registry.lock_table().remove_returning_freed_bytes(interest, name, self.backlog.number);
         }
     }
 
@@ -276,9 +276,9 @@ impl Subscriber {
     }
 
     /// Takes about `bytes` of messages. Those taken before must have been sent.
-    pub fn take_messages(&mut self, bytes: usize) -> &[MessageDelivery] {
+    pub fn take_messages(&mut self, bytes: usize) -> &[MessageWithMatchedPattern] {
         // A message may have arrived during an unsubscribe.
-        let is_wanted = |it: &MessageDelivery| match &it.pattern {
+        let is_wanted = |it: &MessageWithMatchedPattern| match &it.pattern {
             Some(pattern) => self.names[SubscriptionKind::Pattern as usize].contains(pattern),
             None => self.names[it.message.to as usize].contains(&it.message.channel),
         };
@@ -296,7 +296,7 @@ impl Drop for Subscriber {
         let mut listeners = self.registry.lock_table();
         for interest in SubscriptionKind::ALL {
             for name in &self.names[interest as usize] {
-                listeners.remove(interest, name, self.backlog.number);
+                listeners.remove_returning_freed_bytes(interest, name, self.backlog.number);
             }
         }
         listeners.all.remove(&self.backlog.number);
@@ -305,7 +305,7 @@ impl Drop for Subscriber {
 
 impl SubscriptionTable {
     /// Removes a subscription, and returns the bytes that it took.
-    fn remove(&mut self, interest: SubscriptionKind, name: &[u8], number: u64) -> usize {
+    fn remove_returning_freed_bytes(&mut self, interest: SubscriptionKind, name: &[u8], number: u64) -> usize {
         let names = &mut self.names[interest as usize];
         if let Some(listening) = names.get_mut(name) {
             listening.remove(&number);
@@ -332,7 +332,7 @@ pub struct PubSubMessage {
 }
 
 #[derive(Debug)]
-pub struct MessageDelivery {
+pub struct MessageWithMatchedPattern {
     pub message: Arc<PubSubMessage>,
     /// The pattern that matched, or `None` for a subscription by name.
     pub pattern: Option<Bytes>,
@@ -340,14 +340,14 @@ pub struct MessageDelivery {
 
 pub(super) struct SubscriberBacklog {
     number: u64,
-    queue: Mutex<BacklogQueue>,
+    queue: Mutex<SubscriberMessageQueue>,
     ready: Notify,
     on_overflow: Box<dyn Fn() + Send + Sync>,
 }
 
 #[derive(Debug, Default)]
-struct BacklogQueue {
-    deliveries: VecDeque<MessageDelivery>,
+struct SubscriberMessageQueue {
+    deliveries: VecDeque<MessageWithMatchedPattern>,
     /// Bytes of these, and of those that are being sent.
     bytes: usize,
     is_dropped: bool,
@@ -372,14 +372,14 @@ impl Drop for PubSubMessage {
     }
 }
 
-impl MessageDelivery {
+impl MessageWithMatchedPattern {
     fn new(message: &Arc<PubSubMessage>, pattern: Option<Bytes>) -> Self {
         message.queued_bytes.fetch_add(MESSAGE_OVERHEAD_BYTES, Relaxed);
         Self { message: Arc::clone(message), pattern }
     }
 }
 
-impl Drop for MessageDelivery {
+impl Drop for MessageWithMatchedPattern {
     fn drop(&mut self) {
         self.message.queued_bytes.fetch_sub(MESSAGE_OVERHEAD_BYTES, Relaxed);
     }
@@ -396,7 +396,7 @@ impl SubscriberBacklog {
         Self { number, queue: Mutex::default(), ready: Notify::new(), on_overflow }
     }
 
-    fn lock_queue(&self) -> MutexGuard<'_, BacklogQueue> {
+    fn lock_queue(&self) -> MutexGuard<'_, SubscriberMessageQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -408,7 +408,7 @@ impl SubscriberBacklog {
         self.lock_queue().deliveries.len()
     }
 
-    fn push(&self, delivery: MessageDelivery) {
+    fn push(&self, delivery: MessageWithMatchedPattern) {
         let mut waiting = self.lock_queue();
         if waiting.is_dropped {
             return;
@@ -440,9 +440,9 @@ impl SubscriberBacklog {
     /// Replaces `taken`, which has been sent, by about `bytes` of wanted messages.
     fn take_messages(
         &self,
-        taken: &mut Vec<MessageDelivery>,
+        taken: &mut Vec<MessageWithMatchedPattern>,
         bytes: usize,
-        is_wanted: impl Fn(&MessageDelivery) -> bool,
+        is_wanted: impl Fn(&MessageWithMatchedPattern) -> bool,
     ) {
         let sent: usize = taken.iter().map(|it| it.message.accounted_bytes()).sum();
         taken.clear();

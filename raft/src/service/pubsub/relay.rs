@@ -33,7 +33,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct PubSubRelay {
-    queues: Mutex<BTreeMap<NodeId, RelayQueue>>,
+    queues: Mutex<BTreeMap<NodeId, PubSubPeerSendQueue>>,
     /// Notified when there is something to send.
     filled: Notify,
     /// Notified when a queue has space again.
@@ -41,7 +41,7 @@ pub(super) struct PubSubRelay {
 }
 
 #[derive(Debug, Default)]
-struct RelayQueue {
+struct PubSubPeerSendQueue {
     messages: VecDeque<Arc<PubSubMessage>>,
     bytes: usize,
     is_sending: bool,
@@ -49,19 +49,19 @@ struct RelayQueue {
     is_stuck: bool,
 }
 
-impl RelayQueue {
+impl PubSubPeerSendQueue {
     fn is_full(&self) -> bool {
         !self.is_stuck && limits::RELAYED_BYTES_MAX <= self.bytes
     }
 }
 
 impl PubSubRelay {
-    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, RelayQueue>> {
+    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, PubSubPeerSendQueue>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_full(&self) -> bool {
-        self.lock_queues().values().any(RelayQueue::is_full)
+        self.lock_queues().values().any(PubSubPeerSendQueue::is_full)
     }
 
     /// Waits until each node's queue has space for a message, or one has taken nothing for too long.
@@ -123,12 +123,12 @@ impl PubSubRelay {
     }
 
     /// Records a frame's outcome. If it was lost the connection is down, so the queue is dropped.
-    fn finish_frame(&self, node: NodeId, has_arrived: bool) {
+    fn record_frame_send_result(&self, node: NodeId, has_arrived: bool) {
         let mut queues = self.lock_queues();
         if let Some(queue) = queues.get_mut(&node) {
             (queue.is_sending, queue.is_stuck) = (false, false);
             if !has_arrived {
-                *queue = RelayQueue::default();
+                *queue = PubSubPeerSendQueue::default();
             }
             if queue.messages.is_empty() {
                 queues.remove(&node);
@@ -156,7 +156,7 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
         }
         tokio::select! {
             biased;
-            Some((node, has_arrived)) = under_way.next() => relay.finish_frame(node, has_arrived),
+            Some((node, has_arrived)) = under_way.next() => relay.record_frame_send_result(node, has_arrived),
             () = relay.filled.notified() => {}
         }
     }
@@ -168,7 +168,7 @@ impl PubSubBroker {
         peer.request(PeerRequestKind::Publish, GroupId::default(), body).ok()
     }
 
-    pub(crate) fn handle_publish(&self, mut body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) fn deliver_relayed_messages(&self, mut body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         body.expect_version(VERSION, "published messages")?;
         while !body.is_empty() {
             let (to, channel, payload) = decode_message(&mut body)?;

@@ -34,7 +34,7 @@ enum PubSubQueryKind {
 impl Node {
     /// Returns the subscribed names that match a pattern, up to about 4 MiB per node. Other nodes
     /// are asked, unless the client asks each node itself.
-    pub async fn subscribed_names(&self, interest: SubscriptionKind, pattern: &[u8]) -> BTreeSet<Bytes> {
+    pub async fn cluster_active_channels(&self, interest: SubscriptionKind, pattern: &[u8]) -> BTreeSet<Bytes> {
         let registry = &self.inner.channels.registry;
         let here = registry.matching_names(interest, pattern, limits::SCAN_PAGE_BYTES_MAX);
         let mut names = BTreeSet::from_iter(here);
@@ -48,7 +48,7 @@ impl Node {
     }
 
     /// Returns the number of subscribers of each name, on the same nodes.
-    pub async fn subscriber_counts(&self, interest: SubscriptionKind, names: &[Bytes]) -> Vec<usize> {
+    pub async fn cluster_subscriber_counts(&self, interest: SubscriptionKind, names: &[Bytes]) -> Vec<usize> {
         let registry = &self.inner.channels.registry;
         let mut counts: Vec<_> = names.iter().map(|name| registry.subscriber_count(interest, name)).collect();
         let asked = names.iter().map(|name| &name[..]);

@@ -61,7 +61,7 @@ impl ChangeFeed {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchItem {
+pub enum WatchEventOrGap {
     Event(ShardId, KeyEvent),
     /// Events of this shard may be missing here: no reachable replica has them any more.
     Gap(ShardId),
@@ -112,7 +112,7 @@ struct WatchedShard {
 }
 
 impl Node {
-    /// Watches the keys with this prefix, after a [position](PrefixWatch::position) or from now on.
+    /// Watches the keys with this prefix, after a [position](PrefixWatch::resume_token) or from now on.
     pub async fn watch(
         &self,
         prefix: Bytes,
@@ -120,7 +120,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<PrefixWatch, OpenWatchError> {
         self.authorize_watch(&prefix).map_err(RequestRefusal::from)?;
-        let shards = self.inner.replicas.data_shards()?;
+        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         let mut watch = PrefixWatch::open(&self.inner.feed, &shards, prefix, deadline).await?;
         if let Some(after) = after {
             watch.rewind(after).ok_or(OpenWatchError::BadPosition)?;
@@ -129,7 +129,7 @@ impl Node {
     }
 
     fn authorize_watch(&self, prefix: &[u8]) -> Result<(), AccessDenied> {
-        self.authorize(|rights| rights.narrow_prefix(&CommandPermission::WATCH, prefix).map(drop)).map(drop)
+        self.authorize(|rights| rights.permitted_subprefixes(&CommandPermission::WATCH, prefix).map(drop)).map(drop)
     }
 }
 
@@ -155,7 +155,7 @@ impl PrefixWatch {
 
     /// Moves a new watch back to a position. One from the future would skip events, and is refused.
     fn rewind(&mut self, position: &str) -> Option<()> {
-        let cursors = parse_position(self.cluster, position)?;
+        let cursors = parse_resume_token(self.cluster, position)?;
         let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
         for (followed, cursor) in self.shards.iter_mut().zip(cursors) {
             followed.cursor = (cursor <= followed.cursor).then_some(cursor)?;
@@ -169,13 +169,13 @@ impl PrefixWatch {
     }
 
     /// Returns the position right after the last item.
-    pub fn position(&self) -> String {
-        format_position(self.cluster, self.shards.iter().map(|followed| followed.cursor))
+    pub fn resume_token(&self) -> String {
+        format_resume_token(self.cluster, self.shards.iter().map(|followed| followed.cursor))
     }
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
     /// moves past other keys meanwhile. Cancelling the call loses nothing.
-    pub async fn next(&mut self) -> Result<Option<WatchItem>, WatchStalledError> {
+    pub async fn next(&mut self) -> Result<Option<WatchEventOrGap>, WatchStalledError> {
         let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
         loop {
             let item = self.next_buffered();
@@ -184,41 +184,41 @@ impl PrefixWatch {
             }
             // A long way through history must not keep the node from its other work.
             yield_now().await;
-            self.read_page(deadline).await?;
+            self.load_next_page_or_wait(deadline).await?;
         }
     }
 
     /// Returns the next item if it has been read already. Keys that its client may not watch are passed over.
-    pub fn next_buffered(&mut self) -> Option<WatchItem> {
-        let rights = self.client.as_ref().map_or(Ok(None), Node::caller_rights).ok()?;
+    pub fn next_buffered(&mut self) -> Option<WatchEventOrGap> {
+        let rights = self.client.as_ref().map_or(Ok(None), Node::caller_rights_if_restricted).ok()?;
         let Some(rights) = rights else { return self.pop_item() };
-        rights.narrow_prefix(&CommandPermission::WATCH, &self.prefix).ok()?;
+        rights.permitted_subprefixes(&CommandPermission::WATCH, &self.prefix).ok()?;
         std::iter::from_fn(|| self.pop_item()).find(|item| match item {
-            WatchItem::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),
-            WatchItem::Gap(_) => true,
+            WatchEventOrGap::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),
+            WatchEventOrGap::Gap(_) => true,
         })
     }
 
-    fn pop_item(&mut self) -> Option<WatchItem> {
+    fn pop_item(&mut self) -> Option<WatchEventOrGap> {
         let WatchedShard { shard, cursor, .. } = &mut self.shards[self.current];
         if *cursor < self.page.start {
             *cursor = self.page.start;
-            return Some(WatchItem::Gap(*shard));
+            return Some(WatchEventOrGap::Gap(*shard));
         }
         let event = self.page.pop();
         *cursor = if self.page.is_empty() { self.page.end.max(*cursor) } else { self.page.start };
-        event.map(|event| WatchItem::Event(*shard, event))
+        event.map(|event| WatchEventOrGap::Event(*shard, event))
     }
 
     /// Reads a page of the next shard that has one, or else waits until one has.
-    async fn read_page(&mut self, deadline: Instant) -> Result<(), WatchStalledError> {
+    async fn load_next_page_or_wait(&mut self, deadline: Instant) -> Result<(), WatchStalledError> {
         if self.next_round <= Instant::now() {
-            self.begin_round();
+            self.schedule_next_poll_round();
         }
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
-            let history = self.shards[at].current_history(&self.feed)?;
+            let history = self.shards[at].local_or_mirrored_history(&self.feed)?;
             let WatchedShard { shard, cursor, is_drained, .. } = self.shards[at];
             if is_drained || history.end_cursor() <= cursor {
                 idle.push((history, cursor));
@@ -234,7 +234,7 @@ impl PrefixWatch {
             return Ok(());
         }
         sleep_until(self.next_round).await;
-        let waits = idle.iter().map(|(history, cursor)| Box::pin(history.wait_past(*cursor)));
+        let waits = idle.iter().map(|(history, cursor)| Box::pin(history.wait_for_events_after(*cursor)));
         tokio::select! {
             biased;
             _first = select_all(waits) => {}
@@ -243,7 +243,7 @@ impl PrefixWatch {
         Ok(())
     }
 
-    fn begin_round(&mut self) {
+    fn schedule_next_poll_round(&mut self) {
         let watches = u32::try_from(Arc::strong_count(&self.watches)).unwrap_or(u32::MAX);
         let length = limits::WAKE_INTERVAL_PER_WATCH.saturating_mul(watches);
         self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
@@ -253,8 +253,11 @@ impl PrefixWatch {
 
 impl WatchedShard {
     /// Returns the history to read now: replicas come, go and fall behind.
-    fn current_history(&mut self, feed: &Arc<ChangeFeed>) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
-        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.event_history()) {
+    fn local_or_mirrored_history(
+        &mut self,
+        feed: &Arc<ChangeFeed>,
+    ) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
+        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.watch_history_if_fresh()) {
             self.mirror = None;
             return Ok(history);
         }
@@ -271,7 +274,7 @@ impl fmt::Debug for ChangeFeed {
 
 /// Writes a cursor for each shard and a checksum that covers the cluster id, all in hexadecimal:
 /// `index[.offset]- ... checksum`, such as `1f-2a.3-9-5c0e11d7`.
-fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = WatchEventCursor>) -> String {
+fn format_resume_token(cluster: ClusterId, cursors: impl Iterator<Item = WatchEventCursor>) -> String {
     let mut text = String::new();
     for WatchEventCursor { index, offset } in cursors {
         let written = match offset {
@@ -286,8 +289,8 @@ fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = WatchEventC
     format!("{text}{:08x}", checksum.finalize())
 }
 
-/// Accepts exactly what [`format_position()`] returns for this cluster.
-fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<WatchEventCursor>> {
+/// Accepts exactly what [`format_resume_token()`] returns for this cluster.
+fn parse_resume_token(cluster: ClusterId, text: &str) -> Option<Vec<WatchEventCursor>> {
     let cursor = |text: &str| {
         let (index, offset) = text.split_once('.').unwrap_or((text, "0"));
         let index = u64::from_str_radix(index, 16).ok()?;
@@ -295,7 +298,7 @@ fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<WatchEventCursor
     };
     let (cursors, _checksum) = text.rsplit_once('-')?;
     let cursors: Vec<_> = cursors.split('-').map(cursor).collect::<Option<_>>()?;
-    (format_position(cluster, cursors.iter().copied()) == text).then_some(cursors)
+    (format_resume_token(cluster, cursors.iter().copied()) == text).then_some(cursors)
 }
 
 #[cfg(test)]
@@ -312,14 +315,14 @@ mod tests {
         for shards in (1..5).cycle().take(2_000) {
             let cursor = |_| WatchEventCursor { index: random.random(), offset: random.random_range(0..3) };
             let cursors: Vec<_> = (0..shards).map(cursor).collect();
-            let text = format_position(ClusterId(7), cursors.iter().copied());
-            assert_eq!(parse_position(ClusterId(7), &text), Some(cursors));
-            assert_eq!(parse_position(ClusterId(8), &text), None);
+            let text = format_resume_token(ClusterId(7), cursors.iter().copied());
+            assert_eq!(parse_resume_token(ClusterId(7), &text), Some(cursors));
+            assert_eq!(parse_resume_token(ClusterId(8), &text), None);
             let (at, mut damaged) = (random.random_range(0..text.len()), text.clone());
-            assert_eq!(parse_position(ClusterId(7), &text[..at]), None);
+            assert_eq!(parse_resume_token(ClusterId(7), &text[..at]), None);
             let other = ["", "-", ".", "+", "0", "ff", "\u{e9}"].choose(&mut random).unwrap();
             damaged.replace_range(at..=at, other);
-            assert_eq!(parse_position(ClusterId(7), &damaged).is_some(), damaged == text, "{damaged}");
+            assert_eq!(parse_resume_token(ClusterId(7), &damaged).is_some(), damaged == text, "{damaged}");
         }
     }
 }

@@ -80,16 +80,16 @@ impl ChangeFeed {
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
             return mirror;
         }
-        let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().history_bytes_max()));
+        let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().watch_history_bytes_per_shard()));
         let mirror = Arc::new(RemoteShardEventCache { history, updated: Mutex::new(Instant::now()) });
         mirrors.insert(shard, Arc::downgrade(&mirror));
-        self.ctx.tasks.add(runtime::spawn(Arc::clone(self).update_mirror(shard, Arc::downgrade(&mirror))));
+        self.ctx.tasks.add(runtime::spawn(Arc::clone(self).run_mirror_fetch_loop(shard, Arc::downgrade(&mirror))));
         mirror
     }
 
-    async fn update_mirror(self: Arc<Self>, shard: ShardId, mirror: Weak<RemoteShardEventCache>) {
+    async fn run_mirror_fetch_loop(self: Arc<Self>, shard: ShardId, mirror: Weak<RemoteShardEventCache>) {
         while let Some(mirror) = mirror.upgrade() {
-            let page = self.fetch_page(shard, mirror.history.end_cursor(), &Bytes::new()).await;
+            let page = self.fetch_page_from_replicas(shard, mirror.history.end_cursor(), &Bytes::new()).await;
             let Some(page) = page else {
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
                 continue;
@@ -110,7 +110,7 @@ impl ChangeFeed {
         prefix: &Bytes,
     ) -> Option<WatchEventPage> {
         let _permit = self.backfills.acquire().await.expect("it is never closed");
-        self.fetch_page(shard, from, prefix).await
+        self.fetch_page_from_replicas(shard, from, prefix).await
     }
 
     /// Returns the cursor after all that the shard has committed, linearizably.
@@ -147,7 +147,7 @@ impl ChangeFeed {
     }
 
     /// Returns the page at `from`, or else the one with the smallest gap. `None`: no other replica responds.
-    pub(super) async fn fetch_page(
+    pub(super) async fn fetch_page_from_replicas(
         &self,
         shard: ShardId,
         from: WatchEventCursor,
@@ -166,7 +166,8 @@ impl ChangeFeed {
 
     /// Returns the other nodes with a replica, most recent contact first.
     fn history_sources(&self, shard: ShardId) -> Vec<NodeId> {
-        let mut nodes = self.ctx.other_nodes(&self.ctx.routing_table().cluster_map().replicas(shard));
+        let mut nodes =
+            self.ctx.other_nodes(&self.ctx.routing_table().cluster_map().current_and_pending_replicas(shard));
         let silence_ms = |node| self.ctx.transport().peer(node)?.heard_ms_ago();
         nodes.sort_by_cached_key(|node| silence_ms(*node).unwrap_or(u64::MAX));
         nodes
@@ -190,7 +191,11 @@ impl ChangeFeed {
         page.inspect_err(|error| tracing::error!(%node, %shard, %error, "unreadable history")).ok()
     }
 
-    pub(crate) async fn handle_history(&self, replica: Shard, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) async fn serve_shard_events_request(
+        &self,
+        replica: Shard,
+        body: Bytes,
+    ) -> Result<Bytes, PeerRequestRefusal> {
         let not_now = |why| PeerRequestRefusal::new(PeerRefusalReason::NotNow, why);
         if self.ctx.tasks.is_stopping() {
             return Err(not_now("this node is stopping"));
@@ -201,8 +206,8 @@ impl ChangeFeed {
                 WatchEventPage::empty(WatchEventCursor::after_entry(index.ok_or_else(|| not_now("no leader answers"))?))
             }
             ShardEventsRequest::Read { from, prefix } => {
-                let history = replica.event_history().ok_or_else(|| not_now("this replica is stale"))?;
-                match timeout(limits::HISTORY_POLL_MAX, history.wait_past(from)).await {
+                let history = replica.watch_history_if_fresh().ok_or_else(|| not_now("this replica is stale"))?;
+                match timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await {
                     Ok(()) => history.read_page(from, &prefix),
                     Err(_elapsed) => WatchEventPage::empty(from),
                 }

@@ -63,8 +63,10 @@ use steadfast_codec::types::{GroupId, LogPosition};
 
 use self::database::SledDatabase;
 use self::seal::SledFileList;
-use super::folder::{SnapshotDirectory, with_suffix};
-use super::manifest::{SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, seal_chunk, unseal_chunk};
+use super::folder::{SnapshotDirectory, with_extension};
+use super::manifest::{
+    SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, prepend_chunk_checksum, verify_and_strip_checksum,
+};
 use super::{
     DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReadFailure, SnapshotReader,
     SnapshotStore, SnapshotWriter, verify_snapshot,
@@ -127,7 +129,7 @@ impl SledSnapshotStore {
         let number = self.copies.fetch_add(1, Ordering::Relaxed);
         let copy = TempSnapshotDir(match &self.scratch {
             Some(scratch) => scratch.join(format!("copy{number}")),
-            None => with_suffix(place, &format!("copy{number}")),
+            None => with_extension(place, &format!("copy{number}")),
         });
         copy.remove()?;
         let alone = self.one_copy.lock().unwrap_or_else(PoisonError::into_inner);
@@ -139,7 +141,7 @@ impl SledSnapshotStore {
 }
 
 impl SnapshotStore for SledSnapshotStore {
-    fn blocking_thread(&self) -> DiskIoThreadMode {
+    fn io_thread_mode(&self) -> DiskIoThreadMode {
         DiskIoThreadMode::Blocking
     }
 
@@ -174,7 +176,7 @@ impl SnapshotStore for SledSnapshotStore {
         self.directory.remove(group, position)
     }
 
-    fn read_scratch_bytes(&self) -> io::Result<Option<u64>> {
+    fn scratch_space_needed_to_read(&self) -> io::Result<Option<u64>> {
         let _nobody_removes = self.copying.read().unwrap_or_else(PoisonError::into_inner);
         let mut largest = 0;
         for place in self.directory.published_paths()? {
@@ -200,7 +202,7 @@ struct SledSnapshotWriter {
 
 impl SledSnapshotWriter {
     /// Inserts the oldest rows, until this many are left.
-    fn flush_rows(&mut self, left: usize) -> io::Result<()> {
+    fn insert_queued_rows_leaving(&mut self, left: usize) -> io::Result<()> {
         while left < self.rows.len()
             && let Some((key, bytes)) = self.rows.pop_front()
         {
@@ -213,24 +215,24 @@ impl SledSnapshotWriter {
 impl SnapshotWriter for SledSnapshotWriter {
     fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
         let number = self.tally.chunk_count();
-        for (row, bytes) in (0..).zip(seal_chunk(number, bytes).chunks(SLED_ROW_BYTES)) {
+        for (row, bytes) in (0..).zip(prepend_chunk_checksum(number, bytes).chunks(SLED_ROW_BYTES)) {
             let key = row_key(number, row);
             self.database.insert(&key, Vec::new())?;
             self.rows.push_back((key, bytes.to_vec()));
-            self.flush_rows(ROWS_BEHIND)?;
+            self.insert_queued_rows_leaving(ROWS_BEHIND)?;
         }
         self.tally.add_chunk(bytes);
         Ok(())
     }
 
-    fn publish(mut self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
+    fn publish_and_report_if_verified(mut self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
         check_publishable(&self.tally, manifest, self.group, self.position)?;
-        self.flush_rows(0)?;
+        self.insert_queued_rows_leaving(0)?;
         self.database.insert(MANIFEST_KEY, manifest.encode().into())?;
         let Self { database, temp_dir, directory, group, position, .. } = *self;
         database.close()?;
         let read = verify_in_place(directory.disk(), &temp_dir.0, manifest)?;
-        let sealed = seal::seal_database(directory.disk(), &temp_dir.0)?;
+        let sealed = seal::write_checksum_file_and_sync(directory.disk(), &temp_dir.0)?;
         if Mutant::SnapshotNoRename.is_enabled() {
             seal::mutant_copy_unsynced(directory.disk(), &temp_dir.0, &directory.snapshot_path(group, position))?;
         } else {
@@ -298,7 +300,7 @@ impl SledSnapshotReader {
             row = next;
             rows += 1;
         }
-        unseal_chunk(number, sealed.freeze())
+        verify_and_strip_checksum(number, sealed.freeze())
     }
 }
 

@@ -27,7 +27,7 @@ const ENVELOPE: FileEnvelope = FileEnvelope { name: "seal", magic: *b"sfsnseal",
 const SEAL_FILE_BYTES: usize = 30;
 
 /// Seals the closed database in `directory`, and makes all of it durable. Returns the hash.
-pub(super) fn seal_database(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
+pub(super) fn write_checksum_file_and_sync(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
     let found = SledFileList::scan_dir(disk, directory)?;
     let hash = found.hash(disk, directory)?;
     let file = disk.create(&directory.join(SEAL_FILE))?;

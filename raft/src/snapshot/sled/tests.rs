@@ -36,7 +36,7 @@ fn publish_forged(snapshots: &SledSnapshotStore, index: u64, fill: impl FnOnce(&
     let database = SledDatabase::create(&begun).unwrap();
     fill(&database);
     database.close().unwrap();
-    seal::seal_database(&RealDisk, &begun).unwrap();
+    seal::write_checksum_file_and_sync(&RealDisk, &begun).unwrap();
     snapshots.directory.publish(GROUP, position_at(index)).unwrap();
 }
 
@@ -84,7 +84,7 @@ fn sled_snapshot_has_little_overhead_and_is_verified() {
         writer.write_chunk(&chunk).unwrap();
     }
     let manifest = tally.to_manifest(GROUP, position_at(1), Bytes::new());
-    assert!(writer.publish(&manifest).unwrap(), "it was read back");
+    assert!(writer.publish_and_report_if_verified(&manifest).unwrap(), "it was read back");
     let files = snapshot_file_contents(&snapshot_path(&snapshots, 1));
     assert_eq!(files.len(), 3, "a database, its settings and the seal");
     let bytes = files.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
@@ -145,7 +145,7 @@ fn sled_snapshot_seal_also_covers_large_values() {
     let manifest = tally.to_manifest(GROUP, position_at(1), Bytes::new());
     publish_forged(&snapshots, 1, |database| {
         for (number, chunk) in (0..).zip(&chunks) {
-            database.insert(&row_key(number, 0), seal_chunk(number, chunk)).unwrap();
+            database.insert(&row_key(number, 0), prepend_chunk_checksum(number, chunk)).unwrap();
         }
         database.insert(MANIFEST_KEY, manifest.encode().into()).unwrap();
     });
@@ -178,7 +178,7 @@ fn sealed_sled_snapshot_with_the_wrong_content_is_damaged() {
     assert_damaged(read_verified_chunks(&snapshots, GROUP, 3), "it says it is of s3 at 4@5.2");
     publish_forged(&snapshots, 5, |database| database.insert(MANIFEST_KEY, manifest(5)).unwrap());
     assert_damaged(read_verified_chunks(&snapshots, GROUP, 5), "chunk 0 is missing");
-    for (index, chunk) in [(6, seal_chunk(1, b"one")), (7, vec![1; SEALED_BYTES_MAX + 1])] {
+    for (index, chunk) in [(6, prepend_chunk_checksum(1, b"one")), (7, vec![1; SEALED_BYTES_MAX + 1])] {
         publish_forged(&snapshots, index, |database| {
             database.insert(&key, chunk).unwrap();
             database.insert(MANIFEST_KEY, manifest(index)).unwrap();
@@ -186,7 +186,7 @@ fn sealed_sled_snapshot_with_the_wrong_content_is_damaged() {
         assert_damaged(read_verified_chunks(&snapshots, GROUP, index), "chunk 0");
     }
     publish_forged(&snapshots, 8, |database| {
-        database.insert(&key, seal_chunk(0, b"two")).unwrap();
+        database.insert(&key, prepend_chunk_checksum(0, b"two")).unwrap();
         database.insert(MANIFEST_KEY, manifest(8)).unwrap();
     });
     assert_damaged(read_verified_chunks(&snapshots, GROUP, 8), "do not match the manifest");
@@ -244,7 +244,7 @@ fn sealed_sled_snapshot_survives_a_power_cut() {
         for name in ["conf", "db", "blobs/large"] {
             disk.create(&begun.join(name)).unwrap().write_at(&[7; 5000], 0).unwrap();
         }
-        seal::seal_database(&*disk, &begun).unwrap();
+        seal::write_checksum_file_and_sync(&*disk, &begun).unwrap();
         shelf.publish(GROUP, position_at(1)).unwrap();
         disk.power_cut();
         assert_eq!(shelf.list(GROUP).unwrap(), [position_at(1)], "seed {seed}");
@@ -262,7 +262,7 @@ fn snapshot_copy_is_written_incrementally() {
     disk.create_dir_all(Path::new("/database")).unwrap();
     let database = disk.create(Path::new("/database/db")).unwrap();
     database.write_at(&vec![7; PIECES * SNAPSHOT_COPY_BYTES], 0).unwrap();
-    seal::seal_database(&disk, Path::new("/database")).unwrap();
+    seal::write_checksum_file_and_sync(&disk, Path::new("/database")).unwrap();
     let before = disk.stats().syncs;
     seal::copy_verified(&disk, Path::new("/database"), Path::new("/copy")).unwrap();
     assert!(before + PIECES as u64 <= disk.stats().syncs);
@@ -314,7 +314,7 @@ fn snapshot_is_not_copied_without_enough_disk_space() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(Path::new("/database")).unwrap();
     disk.create(Path::new("/database/db")).unwrap().write_at(&[7; 5000], 0).unwrap();
-    seal::seal_database(&disk, Path::new("/database")).unwrap();
+    seal::write_checksum_file_and_sync(&disk, Path::new("/database")).unwrap();
     disk.set_free_bytes(4999);
     let copied = seal::copy_verified(&disk, Path::new("/database"), Path::new("/copy"));
     assert_unreadable(
@@ -330,12 +330,12 @@ fn snapshot_is_not_copied_without_enough_disk_space() {
 fn read_scratch_space_equals_the_largest_snapshot() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = SledSnapshotStore::open(directory.path()).unwrap();
-    assert_eq!(snapshots.read_scratch_bytes().unwrap(), Some(0));
+    assert_eq!(snapshots.scratch_space_needed_to_read().unwrap(), Some(0));
     for (index, count) in [(1, 1), (2, 20), (3, 2)] {
         publish_snapshot(&snapshots, GROUP, index, &vec![vec![7; CHUNK_BYTES]; count]).unwrap();
     }
     let largest = 20 * CHUNK_BYTES as u64;
-    let needed_bytes = snapshots.read_scratch_bytes().unwrap().unwrap();
+    let needed_bytes = snapshots.scratch_space_needed_to_read().unwrap().unwrap();
     assert!((largest..2 * largest).contains(&needed_bytes), "{needed_bytes}");
 }
 
@@ -400,7 +400,7 @@ fn child_process_main(root: &Path) {
             tally.add_chunk(&chunk);
             println!("chunk");
         }
-        writer.publish(&tally.to_manifest(GROUP, position_at(index), Bytes::new())).unwrap();
+        writer.publish_and_report_if_verified(&tally.to_manifest(GROUP, position_at(index), Bytes::new())).unwrap();
         println!("published {index}");
         assert_listed_intact(&snapshots, BYTES_MAX, "in the child");
         println!("read");

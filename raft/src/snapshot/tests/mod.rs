@@ -49,7 +49,7 @@ pub(super) fn publish_snapshot(
         tally.add_chunk(chunk);
     }
     let manifest = tally.to_manifest(group, position_at(index), Bytes::from_static(b"1 2 3"));
-    writer.publish(&manifest)?;
+    writer.publish_and_report_if_verified(&manifest)?;
     Ok(manifest)
 }
 
@@ -163,7 +163,7 @@ fn manifest_mismatch_is_not_published(snapshots: &dyn SnapshotStore) {
     for chunks in [&[&b"one"[..]][..], &[b"one", b"twO"], &[b"onet", b"wo"], &[b"one", b"two", b""]] {
         let mut writer = snapshots.create_writer(GROUP, position_at(1)).unwrap();
         chunks.iter().for_each(|chunk| writer.write_chunk(chunk).unwrap());
-        let published = writer.publish(&manifest);
+        let published = writer.publish_and_report_if_verified(&manifest);
         if chunks == [b"onet", &b"wo"[..]] {
             published.expect("the stream is the same, and so is the number of chunks");
             snapshots.remove(GROUP, position_at(1)).unwrap();
@@ -352,7 +352,9 @@ fn failed_fsync_publishes_no_snapshot() {
         let mut tally = SnapshotChunkHasher::default();
         tally.add_chunk(b"chunk");
         disk.fail_next_sync();
-        assert!(writer.publish(&tally.to_manifest(GROUP, position_at(1), Bytes::new())).is_err());
+        assert!(
+            writer.publish_and_report_if_verified(&tally.to_manifest(GROUP, position_at(1), Bytes::new())).is_err()
+        );
         assert!(snapshots.list(GROUP).unwrap().is_empty());
         disk.power_cut();
         assert!(open_store(&disk).list(GROUP).unwrap().is_empty(), "seed {seed}");
@@ -421,7 +423,7 @@ fn wrong_content_with_valid_chunk_hashes_is_detected() {
     let snapshots = open_store(&disk);
     publish_snapshot(&snapshots, GROUP, 1, &[b"one".to_vec()]).unwrap();
     let [chunk, _] = &list_files_recursive(&disk, Path::new(ROOT))[..] else { panic!("a chunk, a manifest") };
-    disk.open(chunk).unwrap().write_at(&manifest::seal_chunk(0, b"two"), 0).unwrap();
+    disk.open(chunk).unwrap().write_at(&manifest::prepend_chunk_checksum(0, b"two"), 0).unwrap();
     assert_eq!(snapshots.open_reader(GROUP, position_at(1)).unwrap().read_chunk(0).unwrap(), b"two"[..]);
     assert_damaged(read_verified_chunks(&snapshots, GROUP, 1), "do not match the manifest");
 }

@@ -31,7 +31,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
     fn simulated_sync_latency(&self) -> Option<Duration>;
     /// Returns the thread for all other calls, each of which may block on the device.
-    fn blocking_thread(&self) -> DiskIoThreadMode {
+    fn io_thread_mode(&self) -> DiskIoThreadMode {
         if self.simulated_sync_latency().is_none() { DiskIoThreadMode::Blocking } else { DiskIoThreadMode::Runtime }
     }
     /// Creates an empty file for reading and writing. Fails if it exists.
@@ -89,7 +89,7 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
 
 /// Returns whether a call may be retried after this error. A sync never may: after one fails, the disk's contents are
 /// unknown.
-pub(crate) fn is_transient(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full_or_out_of_fds(error: &io::Error) -> bool {
     is_disk_full(error) || is_out_of_descriptors(error)
 }
 

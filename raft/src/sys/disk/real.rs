@@ -78,7 +78,7 @@ impl Disk for RealDisk {
             return Ok(());
         }
         let directory = File::open(directory)?;
-        retry_if_mutant(directory.sync_all(), || directory.sync_all())
+        mutant_ignore_fsync_error(directory.sync_all(), || directory.sync_all())
     }
 
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
@@ -146,7 +146,7 @@ fn physical_block_bytes(device: u64) -> Option<usize> {
 }
 
 /// Returns the result of a sync, except in the mutant that retries a failed one.
-fn retry_if_mutant(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+fn mutant_ignore_fsync_error(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     if synced.is_err() && Mutant::FsyncErrorIgnored.is_enabled() {
         drop(again());
         return Ok(());
@@ -177,11 +177,11 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        retry_if_mutant(self.0.sync_data(), || self.0.sync_data())
+        mutant_ignore_fsync_error(self.0.sync_data(), || self.0.sync_data())
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        retry_if_mutant(self.0.sync_all(), || self.0.sync_all())?;
+        mutant_ignore_fsync_error(self.0.sync_all(), || self.0.sync_all())?;
         // The caller has a complete file that is not read again soon. A large write is cached in pages of up to 2 MiB,
         // and changing a few bytes in one, as in a log segment, would make the kernel scan all of it. This is only
         // advice.

@@ -28,7 +28,7 @@ mod threads;
 pub mod watch;
 
 use self::freezer::SimProcessFreezer;
-pub use self::threads::{RuntimeThreads, RuntimeThreadsGuard};
+pub use self::threads::{RuntimeHandlePool, RuntimeThreadsGuard};
 
 /// tokio, with numbers drawn from the seeds of tasks.
 type SeededTokio = DeterministicRng<TokioRuntime>;
@@ -59,7 +59,7 @@ where
 
 /// Removes finished tasks from the list. Returns the message if one panicked, since its work is no longer
 /// being done.
-pub(crate) fn reap_finished_tasks(tasks: &mut Vec<Task<()>>) -> Option<String> {
+pub(crate) fn reap_tasks_returning_panic(tasks: &mut Vec<Task<()>>) -> Option<String> {
     let mut panicked = None;
     tasks.retain_mut(|task| match task.now_or_never() {
         None => true,
@@ -93,7 +93,7 @@ impl AsyncRuntime for SeededRuntime {
     type Timeout<R, F: Future<Output = R> + OptionalSend> = <SeededTokio as AsyncRuntime>::Timeout<R, F>;
     type ThreadLocalRng = <SeededTokio as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <SeededTokio as AsyncRuntime>::Mpsc;
-    type Watch = watch::FifoWatchChannel;
+    type Watch = watch::LatestValueChannel;
     type Oneshot = <SeededTokio as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <SeededTokio as AsyncRuntime>::Mutex<T>;
 
@@ -174,7 +174,7 @@ mod tests {
     }
 
     /// Has eight receivers wait, does something to their channel, and returns who woke, in order.
-    async fn wake_order_after(act: impl FnOnce(watch::FifoWatchSender<u32>)) -> Vec<u64> {
+    async fn wake_order_after(act: impl FnOnce(watch::LatestValueSender<u32>)) -> Vec<u64> {
         let (sender, receiver) = watch::channel(0);
         let order = Arc::new(Mutex::new(Vec::new()));
         let waiting: Vec<_> = (0..8)
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn each_watch_receiver_tracks_its_own_seen_version() {
         let (sender, mut early) = watch::channel(0);
-        let changed = |receiver: &mut watch::FifoWatchReceiver<u32>| receiver.changed().now_or_never().is_some();
+        let changed = |receiver: &mut watch::LatestValueReceiver<u32>| receiver.changed().now_or_never().is_some();
         sender.send_modify(|value| *value = 1);
         let (mut clone, mut late) = (early.clone(), sender.subscribe());
         assert!(changed(&mut early) && !changed(&mut early), "a change is told once");

@@ -28,7 +28,7 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Where tasks run. Cheap to clone. The default is the caller's runtime alone, as simulations need.
 #[derive(Clone, Debug, Default)]
-pub struct RuntimeThreads {
+pub struct RuntimeHandlePool {
     /// Empty if single-threaded.
     runtimes: Arc<[Handle]>,
     connections: Arc<AtomicUsize>,
@@ -49,7 +49,7 @@ impl Drop for RuntimeThreadsGuard {
     }
 }
 
-impl RuntimeThreads {
+impl RuntimeHandlePool {
     /// Starts threads until there are `count`, including `main`. At shutdown, blocking work gets `grace` to finish.
     pub fn start(main: &Handle, count: NonZeroUsize, grace: Duration) -> io::Result<(Self, RuntimeThreadsGuard)> {
         let (mut runtimes, mut others) = (vec![main.clone()], RuntimeThreadsGuard::default());
@@ -78,7 +78,7 @@ impl RuntimeThreads {
     }
 
     /// Awaits `future` here, while the tasks that it spawns go to the thread of this `number`.
-    pub(crate) async fn with_spawn_thread<F: Future>(&self, number: usize, future: F) -> F::Output {
+    pub(crate) async fn poll_in_runtime_context<F: Future>(&self, number: usize, future: F) -> F::Output {
         let (runtime, mut future) = (self.runtime_handle(number), pin!(future));
         poll_fn(|context| {
             let _entered = runtime.map(Handle::enter);
@@ -118,13 +118,13 @@ mod tests {
     use super::*;
     use crate::sys::runtime::with_seed;
 
-    fn start_threads(count: usize) -> (RuntimeThreads, RuntimeThreadsGuard) {
-        RuntimeThreads::start(&Handle::current(), NonZeroUsize::new(count).unwrap(), Duration::ZERO).unwrap()
+    fn start_threads(count: usize) -> (RuntimeHandlePool, RuntimeThreadsGuard) {
+        RuntimeHandlePool::start(&Handle::current(), NonZeroUsize::new(count).unwrap(), Duration::ZERO).unwrap()
     }
 
-    async fn thread_id_of(threads: &RuntimeThreads, number: usize) -> ThreadId {
+    async fn thread_id_of(threads: &RuntimeHandlePool, number: usize) -> ThreadId {
         let spawning = async { spawn(async { thread::current().id() }).await.unwrap() };
-        with_seed(1, threads.with_spawn_thread(number, spawning)).await
+        with_seed(1, threads.poll_in_runtime_context(number, spawning)).await
     }
 
     #[tokio::test]

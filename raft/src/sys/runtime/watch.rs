@@ -16,24 +16,24 @@ use openraft_rt::{OptionalSend, OptionalSync};
 use tokio::sync::Notify;
 
 /// A borrowed value. Keep the borrow short: it blocks senders.
-pub type WatchValueRef<'a, T> = RwLockReadGuard<'a, T>;
+pub type WatchChannelReadGuard<'a, T> = RwLockReadGuard<'a, T>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct FifoWatchChannel;
+pub struct LatestValueChannel;
 
 /// The end that sets the value. Clones share it; the channel closes with the last.
 #[derive(Debug)]
-pub struct FifoWatchSender<T>(Arc<FifoWatchShared<T>>);
+pub struct LatestValueSender<T>(Arc<LatestValueChannelState<T>>);
 
 /// The end that reads the value and waits for it to change. Each clone tracks what it has seen.
-pub struct FifoWatchReceiver<T> {
-    shared: Arc<FifoWatchShared<T>>,
+pub struct LatestValueReceiver<T> {
+    shared: Arc<LatestValueChannelState<T>>,
     /// The version that was seen last.
     seen: u64,
 }
 
 #[derive(Debug)]
-struct FifoWatchShared<T> {
+struct LatestValueChannelState<T> {
     value: RwLock<T>,
     /// Grows with each change, under the lock of the value: whoever holds the value knows its version.
     version: AtomicU64,
@@ -42,8 +42,8 @@ struct FifoWatchShared<T> {
     waiters: Notify,
 }
 
-impl<T> FifoWatchShared<T> {
-    fn borrow(&self) -> WatchValueRef<'_, T> {
+impl<T> LatestValueChannelState<T> {
+    fn borrow(&self) -> WatchChannelReadGuard<'_, T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -52,16 +52,16 @@ impl<T> FifoWatchShared<T> {
     }
 }
 
-pub(crate) fn channel<T>(value: T) -> (FifoWatchSender<T>, FifoWatchReceiver<T>) {
-    let sender = FifoWatchSender::new(value);
+pub(crate) fn channel<T>(value: T) -> (LatestValueSender<T>, LatestValueReceiver<T>) {
+    let sender = LatestValueSender::new(value);
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
-impl<T> FifoWatchSender<T> {
+impl<T> LatestValueSender<T> {
     /// Creates a channel with no receivers.
     pub(crate) fn new(value: T) -> Self {
-        Self(Arc::new(FifoWatchShared {
+        Self(Arc::new(LatestValueChannelState {
             value: RwLock::new(value),
             version: 0.into(),
             senders: 1.into(),
@@ -71,11 +71,11 @@ impl<T> FifoWatchSender<T> {
     }
 
     /// Returns a receiver that has seen the present value.
-    pub fn subscribe(&self) -> FifoWatchReceiver<T> {
-        FifoWatchReceiver::new(&self.0, self.0.version())
+    pub fn subscribe(&self) -> LatestValueReceiver<T> {
+        LatestValueReceiver::new(&self.0, self.0.version())
     }
 
-    pub fn borrow(&self) -> WatchValueRef<'_, T> {
+    pub fn borrow(&self) -> WatchChannelReadGuard<'_, T> {
         self.0.borrow()
     }
 
@@ -105,18 +105,18 @@ impl<T> FifoWatchSender<T> {
     }
 }
 
-impl<T> FifoWatchReceiver<T> {
-    fn new(shared: &Arc<FifoWatchShared<T>>, seen: u64) -> Self {
+impl<T> LatestValueReceiver<T> {
+    fn new(shared: &Arc<LatestValueChannelState<T>>, seen: u64) -> Self {
         shared.receivers.fetch_add(1, Ordering::SeqCst);
         Self { shared: Arc::clone(shared), seen }
     }
 
-    pub(crate) fn borrow(&self) -> WatchValueRef<'_, T> {
+    pub(crate) fn borrow(&self) -> WatchChannelReadGuard<'_, T> {
         self.shared.borrow()
     }
 
     /// Returns the value and counts it as seen.
-    pub(crate) fn borrow_and_update(&mut self) -> WatchValueRef<'_, T> {
+    pub(crate) fn borrow_and_update(&mut self) -> WatchChannelReadGuard<'_, T> {
         let value = self.shared.borrow();
         self.seen = self.shared.version();
         value
@@ -161,7 +161,7 @@ impl<T> FifoWatchReceiver<T> {
     }
 }
 
-impl<T: Clone> FifoWatchReceiver<T> {
+impl<T: Clone> LatestValueReceiver<T> {
     /// Counts the value as seen and returns it, if it is `wanted`.
     fn mark_seen_and_get_if(&mut self, wanted: impl FnOnce(&T) -> bool) -> Option<T> {
         let value = self.borrow_and_update();
@@ -169,14 +169,14 @@ impl<T: Clone> FifoWatchReceiver<T> {
     }
 }
 
-impl<T> Clone for FifoWatchSender<T> {
+impl<T> Clone for LatestValueSender<T> {
     fn clone(&self) -> Self {
         self.0.senders.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> Drop for FifoWatchSender<T> {
+impl<T> Drop for LatestValueSender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.0.waiters.notify_waiters();
@@ -184,41 +184,41 @@ impl<T> Drop for FifoWatchSender<T> {
     }
 }
 
-impl<T: Default> Default for FifoWatchSender<T> {
+impl<T: Default> Default for LatestValueSender<T> {
     fn default() -> Self {
         Self::new(T::default())
     }
 }
 
-impl<T> Clone for FifoWatchReceiver<T> {
+impl<T> Clone for LatestValueReceiver<T> {
     fn clone(&self) -> Self {
         Self::new(&self.shared, self.seen)
     }
 }
 
-impl<T> Drop for FifoWatchReceiver<T> {
+impl<T> Drop for LatestValueReceiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for FifoWatchReceiver<T> {
+impl<T: fmt::Debug> fmt::Debug for LatestValueReceiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Receiver").field("value", &self.shared.value).finish_non_exhaustive()
     }
 }
 
-impl Watch for FifoWatchChannel {
-    type Sender<T: OptionalSend + OptionalSync> = FifoWatchSender<T>;
-    type Receiver<T: OptionalSend + OptionalSync> = FifoWatchReceiver<T>;
-    type Ref<'a, T: OptionalSend + 'a> = WatchValueRef<'a, T>;
+impl Watch for LatestValueChannel {
+    type Sender<T: OptionalSend + OptionalSync> = LatestValueSender<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = LatestValueReceiver<T>;
+    type Ref<'a, T: OptionalSend + 'a> = WatchChannelReadGuard<'a, T>;
 
-    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (FifoWatchSender<T>, FifoWatchReceiver<T>) {
+    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (LatestValueSender<T>, LatestValueReceiver<T>) {
         channel(value)
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<FifoWatchChannel, T> for FifoWatchSender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<LatestValueChannel, T> for LatestValueSender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         if self.0.receivers.load(Ordering::SeqCst) == 0 {
             return Err(SendError(value));
@@ -231,25 +231,25 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FifoWatchChannel, T> for FifoWa
         self.send_if_modified(modify)
     }
 
-    fn borrow_watched(&self) -> WatchValueRef<'_, T> {
+    fn borrow_watched(&self) -> WatchChannelReadGuard<'_, T> {
         self.borrow()
     }
 
-    fn subscribe(&self) -> FifoWatchReceiver<T> {
+    fn subscribe(&self) -> LatestValueReceiver<T> {
         self.subscribe()
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<FifoWatchChannel, T> for FifoWatchReceiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<LatestValueChannel, T> for LatestValueReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         self.changed().await
     }
 
-    fn borrow_watched(&self) -> WatchValueRef<'_, T> {
+    fn borrow_watched(&self) -> WatchChannelReadGuard<'_, T> {
         self.borrow()
     }
 
-    fn borrow_and_update(&mut self) -> WatchValueRef<'_, T> {
+    fn borrow_and_update(&mut self) -> WatchChannelReadGuard<'_, T> {
         self.borrow_and_update()
     }
 }

@@ -95,7 +95,7 @@ fn no_later_read_misses_what_a_follower_has_returned() {
         let reads = async {
             let shown = b.read_at_this_replica(PATIENCE).await.expect("the leader is in touch");
             assert_eq!(value_text(&shown), "new", "it is ahead of its leader");
-            assert_eq!(a.shard().content().state.revision(), Revision(shown.header.applied.0 - 1));
+            assert_eq!(a.shard().read_applied_state().state.revision(), Revision(shown.header.applied.0 - 1));
             let (at_leader, at_other) =
                 tokio::join!(a.read_at_this_replica(PATIENCE), c.read_at_this_replica(PATIENCE));
             for later in [at_leader, at_other] {

@@ -6,7 +6,7 @@ use super::*;
 use crate::node::api::{FoundKey, FreshnessGuarantee, ReadConsistency};
 use crate::replica::Shard;
 use crate::replica::election::campaign::knob::set_guard_enabled;
-use crate::sys::runtime::RuntimeThreads;
+use crate::sys::runtime::RuntimeHandlePool;
 
 mod at_replicas;
 
@@ -35,7 +35,7 @@ impl RestartableHost {
         let life = Arc::downgrade(&disk);
         let snapshots = PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
         let seams = NodeIo {
-            threads: RuntimeThreads::default(),
+            threads: RuntimeHandlePool::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,
             net: Arc::new(self.fabric.host_network(&format!("m{}", self.number))),
@@ -72,7 +72,7 @@ impl RestartableHost {
     pub(super) async fn crash_and_restart(&mut self) {
         let (node, life) = self.running.take().expect("it runs");
         self.fabric.crash_host(&format!("m{}", self.number));
-        node.halt().await;
+        node.stop_without_handover().await;
         drop(node);
         while 0 < life.strong_count() {
             sleep(Duration::from_millis(1)).await;
@@ -381,16 +381,16 @@ fn quorum_check_takes_one_frame_per_peer_and_no_heartbeat() {
 #[test]
 fn peer_with_a_higher_vote_does_not_confirm_the_leader() {
     with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
-        let quorum_check = a.shard().quorum_check().expect("it leads");
+        let quorum_check = a.shard().new_quorum_check_if_leader().expect("it leads");
         let (shard, me) = (b.shard(), b.shard().replica_id());
-        assert!(shard.confirms_vote(me, quorum_check.vote));
-        assert!(!shard.confirms_vote(a.shard().replica_id(), quorum_check.vote), "another replica was asked");
-        assert_eq!(b.shard().quorum_check(), None, "it follows");
+        assert!(shard.has_seen_no_higher_vote(me, quorum_check.vote));
+        assert!(!shard.has_seen_no_higher_vote(a.shard().replica_id(), quorum_check.vote), "another replica was asked");
+        assert_eq!(b.shard().new_quorum_check_if_leader(), None, "it follows");
         // It votes for itself: it can no longer speak for the leader.
         shard.raft().trigger().elect(false).await.expect("it runs");
         sleep(Duration::from_millis(50)).await;
         assert!(quorum_check.vote < shard.log().state().vote.expect("it voted"));
-        assert!(!shard.confirms_vote(me, quorum_check.vote));
+        assert!(!shard.has_seen_no_higher_vote(me, quorum_check.vote));
     });
 }
 
@@ -399,11 +399,11 @@ fn peer_with_a_higher_vote_does_not_confirm_the_leader() {
 #[test]
 fn restarted_leader_is_not_confirmed_by_its_old_vote() {
     with_lease_cluster([LEASE; 3], |[mut a, ..], _fabric| async move {
-        let before = a.shard().quorum_check().expect("it leads");
+        let before = a.shard().new_quorum_check_if_leader().expect("it leads");
         a.crash_and_restart().await;
         sleep(Duration::from_millis(500)).await;
         assert_eq!(a.shard().log().state().vote, Some(before.vote), "nobody else is elected yet");
-        assert_eq!(a.shard().quorum_check(), None);
+        assert_eq!(a.shard().new_quorum_check_if_leader(), None);
     });
 }
 
@@ -424,7 +424,7 @@ fn reads_continue_when_the_fastest_peer_stops_responding() {
 #[test]
 fn slow_reads_queue_up_without_blocking_fast_ones() {
     use bytes::Bytes;
-    use steadfast_state::entry::call::CallReply;
+    use steadfast_state::entry::call::RedisReply;
 
     use crate::node::api::InflightLimitKind;
 
@@ -436,12 +436,12 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
             Ok(response.body[0].clone())
         };
         let draw = async |count: usize| run("SRANDMEMBER", format!("-{count}")).await;
-        let drawn = |count| Ok(CallReply::List(vec![CallReply::Bytes("m".into()); count]));
-        assert_eq!(run("SADD", "m".into()).await, Ok(CallReply::Integer(1)));
+        let drawn = |count| Ok(RedisReply::List(vec![RedisReply::Bytes("m".into()); count]));
+        assert_eq!(run("SADD", "m".into()).await, Ok(RedisReply::Integer(1)));
         let (short, long) = (limits::QUICK_VISITS_MAX, limits::QUICK_VISITS_MAX + 1);
         assert_eq!(draw(long).await, drawn(long));
         let too_long = draw(limits::VISITS_MAX + 1).await;
-        assert!(matches!(too_long, Ok(CallReply::Failed(why)) if why.message().contains("too many items")));
+        assert!(matches!(too_long, Ok(RedisReply::Failed(why)) if why.message().contains("too many items")));
 
         // Few items, and many bytes.
         let member = Bytes::from(vec![b'm'; limits::QUICK_BYTES_MAX]);
@@ -451,8 +451,8 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
             let response = a.node().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
             Ok(response.body[0].clone())
         };
-        assert_eq!(large(b"SADD", std::slice::from_ref(&member)).await, Ok(CallReply::Integer(1)));
-        assert_eq!(large(b"SMEMBERS", &[]).await, Ok(CallReply::Set(vec![CallReply::Bytes(member)])));
+        assert_eq!(large(b"SADD", std::slice::from_ref(&member)).await, Ok(RedisReply::Integer(1)));
+        assert_eq!(large(b"SMEMBERS", &[]).await, Ok(RedisReply::Set(vec![RedisReply::Bytes(member)])));
 
         let turns = a.node().inner.replicas.snapshot_and_read_queues().1;
         let _all: Vec<_> = std::iter::from_fn(|| turns.try_acquire().ok()).collect();

@@ -119,7 +119,7 @@ async fn dialling_an_http_port_as_a_peer_is_diagnosed() {
         };
         let web = node_address(9);
         let (met, _stream) = tokio::join!(a.transport.fetch_node_info(&web), serving);
-        assert!(matches!(met, Err(NonMemberRequestError::ClientPort { .. })), "{met:?}");
+        assert!(matches!(met, Err(RequestToNonMemberError::ClientPort { .. })), "{met:?}");
     })
     .await;
 }
@@ -348,16 +348,16 @@ async fn node_obeys_a_stop_refusal_only_from_the_member_it_dialled() {
             let mut listener = net.listen(&node_address(2)).await.unwrap();
             a.transport.set_peers(&BTreeMap::from([(NodeId(2), node_address(2))]));
             let (mut stream, _) = listener.accept().await.unwrap();
-            let member = Some(ClusterMemberId { cluster: ClusterId(cluster), node: NodeId(node) });
+            let member = Some(ClusterAndNodeId { cluster: ClusterId(cluster), node: NodeId(node) });
             let refusing =
                 hello::HandshakeRefusalMessage { member, refusal: test_refusal(ConnectionRefusalCode::LostLog) };
             let mut caller = handshake::HandshakeAcceptor::new(&ClusterToken::default(), &mut stream);
             caller.authenticate_dialler(&net).await.unwrap();
             if token.is_empty() {
-                caller.send_sealed_response(&HandshakeMessage::Refusal(refusing)).await.unwrap();
+                caller.send_response_and_mac(&HandshakeMessage::Refusal(refusing)).await.unwrap();
             } else {
-                let forged =
-                    token::HandshakeTranscript::new(&ClusterToken::new(token.as_bytes()).unwrap()).acceptor_seal();
+                let forged = token::HandshakeTranscript::new(&ClusterToken::new(token.as_bytes()).unwrap())
+                    .acceptor_mac_message();
                 for message in [HandshakeMessage::Refusal(refusing), forged] {
                     hello::send_message(&mut stream.writer, &message).await.unwrap();
                 }
@@ -424,12 +424,12 @@ async fn node_without_a_cluster_accepts_only_bootstrap_requests() {
         let ask = |kind, body: &'static str| {
             a.transport.request_non_member(const { &PeerAddress(String::new()) }, kind, Bytes::from(body))
         };
-        assert!(matches!(ask(PeerRequestKind::Claim, "x").await, Err(NonMemberRequestError::NotSent { .. })));
+        assert!(matches!(ask(PeerRequestKind::Claim, "x").await, Err(RequestToNonMemberError::NotSent { .. })));
         let to = node_address(2);
         let ask = |kind, body: &'static str| a.transport.request_non_member(&to, kind, Bytes::from(body));
         assert_eq!(ask(PeerRequestKind::Claim, "claim").await.unwrap(), "claim");
-        assert!(matches!(ask(PeerRequestKind::Release, "no").await, Err(NonMemberRequestError::Refused { .. })));
-        assert!(matches!(ask(PeerRequestKind::Append, "append").await, Err(NonMemberRequestError::Refused { .. })));
+        assert!(matches!(ask(PeerRequestKind::Release, "no").await, Err(RequestToNonMemberError::Refused { .. })));
+        assert!(matches!(ask(PeerRequestKind::Append, "append").await, Err(RequestToNonMemberError::Refused { .. })));
         assert_eq!(
             refusal_code_for(&fabric, &TestTransportSpec::for_node(1), 2).await,
             Some(ConnectionRefusalCode::WrongCluster)
@@ -439,7 +439,7 @@ async fn node_without_a_cluster_accepts_only_bootstrap_requests() {
             fabric.crash_host("h2");
         };
         let (lost, ()) = tokio::join!(ask(PeerRequestKind::Claim, "never"), crash);
-        assert!(matches!(lost, Err(NonMemberRequestError::Lost { .. })), "{lost:?}");
+        assert!(matches!(lost, Err(RequestToNonMemberError::Lost { .. })), "{lost:?}");
         assert_eq!(b.received_requests(), ["claim", "no", "never"]);
     })
     .await;

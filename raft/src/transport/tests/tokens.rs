@@ -35,7 +35,7 @@ fn token_must_be_header_safe_and_long_enough() {
 #[test]
 fn token_proof_is_valid_only_for_one_end_and_one_nonce() {
     let mut said = HandshakeTranscript::new(&test_token(ONE));
-    let HandshakeMessage::Seal(seal) = said.acceptor_seal() else { panic!("a seal is one") };
+    let HandshakeMessage::Seal(seal) = said.acceptor_mac_message() else { panic!("a seal is one") };
     assert!(said.verify_mac(token::HandshakeSide::Acceptor, &[], &seal).is_ok());
     assert!(said.verify_mac(token::HandshakeSide::Dialler, &[], &seal).is_err(), "it is not the other's");
     let HandshakeMessage::Proof { nonce, mac } = said.dialler_proof([7; 32]) else { panic!("a proof is one") };

@@ -108,7 +108,7 @@ impl WalCrashSimulation {
             match open_wal(&test_location(&self.disk, self.boot), start, self.config) {
                 Ok((wal, writer)) => match observe_groups(&wal) {
                     Ok(shown) => {
-                        let writer = spawn(writer.run_task(|| Duration::from_millis(1)));
+                        let writer = spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
                         return (RunningWal { wal, writer }, shown);
                     }
                     Err(error) => {
@@ -134,16 +134,16 @@ impl WalCrashSimulation {
     /// Makes the disk refuse new data for a while.
     fn refuse_disk_writes(&mut self) {
         let refused = [SimDiskFailureMode::FileCreation, SimDiskFailureMode::Changes][self.rng.random_range(0..2)];
-        self.disk.set_refusal(refused(Errno::NOSPC.raw_os_error()));
+        self.disk.set_failure_mode(refused(Errno::NOSPC.raw_os_error()));
         let (disk, ms) = (self.disk.clone(), self.rng.random_range(0..300));
         drop(spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
-            disk.set_refusal(SimDiskFailureMode::Nothing);
+            disk.set_failure_mode(SimDiskFailureMode::Nothing);
         }));
     }
 
     fn crash(&mut self, opening: bool) {
-        self.disk.set_refusal(SimDiskFailureMode::Nothing);
+        self.disk.set_failure_mode(SimDiskFailureMode::Nothing);
         // A unit that is rewritten with the same bytes may also turn to garbage; that is the one fault that recovery
         // cannot survive (see the log's module docs).
         if self.one_in(2) || opening && self.garbage {
@@ -248,9 +248,9 @@ impl WalCrashSimulation {
             return true;
         };
         let log = wal.group_log(id);
-        assert!(log.continues_after(Some(snapshot)), "the floor is kept: {id} {expected:?}");
+        assert!(log.has_no_gap_after_snapshot(Some(snapshot)), "the floor is kept: {id} {expected:?}");
         expected.purged = Some(snapshot);
-        if log.start_from_snapshot(Some(snapshot)).await.is_err() {
+        if log.reconcile_with_snapshot(Some(snapshot)).await.is_err() {
             return false;
         }
         self.worlds.push(world);

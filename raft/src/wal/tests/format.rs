@@ -1,6 +1,6 @@
 //! The bytes on disk are a promise: these tests fail when they change.
 
-use super::super::batch::{HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_head_seed};
+use super::super::batch::{HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_segment_checksum_seed};
 use super::super::record::{GroupLogMetadata, WalRecord, decode_records};
 use super::*;
 use crate::wal::secret::ChecksumSeed;
@@ -127,7 +127,7 @@ fn wal_batch_verifies_only_with_its_own_checksum_seed() {
     buffer.push(&WalRecord::Append(sample_group(), [sized_entry(1, 0, 5000)].into()));
     buffer.seal(sample_header(), secret, 8192);
     let bytes = buffer.sealed_bytes().to_vec();
-    assert_eq!(read_head_seed(&bytes), Some(secret));
+    assert_eq!(read_segment_checksum_seed(&bytes), Some(secret));
     assert_eq!(to_hex(&bytes[HEADER_BYTES + 16..HEADER_BYTES + 24]), "0000010000000000");
     let read = WalBatchHeader::parse_unverified(&bytes).expect("it is a header");
     assert_eq!((read.sequence, read.blocks, read.disk_bytes()), (WalSequence(5), 2, 8192));

@@ -124,16 +124,19 @@ fn wal_started_from_an_older_snapshot_restores_purged_entries() {
         node.stop().await;
         let node = start_wal(&disk, 2, SMALL).expect("it opens");
         let log = node.group_log(1);
-        assert!(log.continues_after(Some(log_position(1, 9))) && log.continues_after(Some(log_position(1, 99))));
-        assert!(!log.continues_after(Some(log_position(1, 8))) && !log.continues_after(None));
-        log.start_from_snapshot(Some(log_position(1, 9))).await.expect("it reads");
+        assert!(
+            log.has_no_gap_after_snapshot(Some(log_position(1, 9)))
+                && log.has_no_gap_after_snapshot(Some(log_position(1, 99)))
+        );
+        assert!(!log.has_no_gap_after_snapshot(Some(log_position(1, 8))) && !log.has_no_gap_after_snapshot(None));
+        log.reconcile_with_snapshot(Some(log_position(1, 9))).await.expect("it reads");
         assert_eq!(log.state().purged, Some(log_position(1, 9)));
         assert_eq!(log.entries_in(0..99), (10..20).map(|i| text_entry(1, i, "x")).collect::<Vec<_>>());
         append_durably(&log, vec![text_entry(1, 20, "x")]).await;
         node.kill(&disk).await;
         let node = start_wal(&disk, 3, SMALL).expect("it opens");
         assert_eq!(node.group_log(1).entries_in(0..99).len(), 11, "and stays so");
-        node.group_log(1).start_from_snapshot(Some(log_position(1, 12))).await.expect("it reads");
+        node.group_log(1).reconcile_with_snapshot(Some(log_position(1, 12))).await.expect("it reads");
         assert_eq!(node.group_log(1).state().purged, Some(log_position(1, 9)), "the lower of the two");
     });
 }
@@ -146,7 +149,7 @@ fn a_log_that_ends_before_its_snapshot_is_emptied() {
         append_vote(&node.group_log(1)).await;
         for (snapshot, kept) in [(log_position(1, 17), 4), (log_position(2, 18), 0), (log_position(2, 30), 0)] {
             let log = node.group_log(1);
-            log.start_from_snapshot(Some(snapshot)).await.expect("it runs");
+            log.reconcile_with_snapshot(Some(snapshot)).await.expect("it runs");
             assert_eq!(log.entries_in(0..99).len(), kept, "{snapshot}");
             let state = log.state();
             assert_eq!(state.purged, Some(if kept == 0 { snapshot } else { log_position(1, 15) }));
@@ -157,7 +160,7 @@ fn a_log_that_ends_before_its_snapshot_is_emptied() {
         let node = start_wal(&disk, 2, SMALL).expect("it opens");
         let log = node.group_log(1);
         assert_eq!(log.entries_in(0..99), vec![text_entry(2, 31, "y")]);
-        assert!(!log.continues_after(Some(log_position(1, 29))), "what was before is gone");
+        assert!(!log.has_no_gap_after_snapshot(Some(log_position(1, 29))), "what was before is gone");
         assert_eq!((log.state().purged, log.state().vote), (Some(log_position(2, 30)), Some(vote_in_term(4))));
     });
 }
@@ -167,11 +170,11 @@ fn a_conflicting_entry_at_the_snapshot_empties_the_log() {
     run_with_paused_time(8, async {
         let disk = SimDisk::new(8);
         let node = purged_log(&disk).await;
-        node.group_log(1).start_from_snapshot(Some(log_position(3, 12))).await.expect("it reads");
+        node.group_log(1).reconcile_with_snapshot(Some(log_position(3, 12))).await.expect("it reads");
         assert_eq!(node.group_log(1).state().last, Some(log_position(3, 12)));
         let fresh = node.group_log(2);
-        assert!(fresh.continues_after(None) && fresh.continues_after(Some(log_position(1, 5))));
-        fresh.start_from_snapshot(None).await.expect("nothing to do");
+        assert!(fresh.has_no_gap_after_snapshot(None) && fresh.has_no_gap_after_snapshot(Some(log_position(1, 5))));
+        fresh.reconcile_with_snapshot(None).await.expect("nothing to do");
         assert_eq!(fresh.state(), GroupLogStatus::default());
     });
 }

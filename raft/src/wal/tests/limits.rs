@@ -47,7 +47,7 @@ fn idle_raft_group_does_not_pin_wal_segments() {
         let node = start_wal(&disk, 2, SMALL).expect("it opens");
         let quiet = node.group_log(1);
         assert_eq!(quiet.entries_in(0..99).len(), 3);
-        quiet.start_from_snapshot(Some(log_position(1, 2))).await.expect("they were written again");
+        quiet.reconcile_with_snapshot(Some(log_position(1, 2))).await.expect("they were written again");
         let expected: Vec<_> = (3..9).map(|i| text_entry(1, i, "quiet")).collect();
         assert_eq!(quiet.entries_in(0..99), expected);
     });
@@ -105,7 +105,7 @@ fn wal_asks_raft_groups_to_snapshot_one_at_a_time() {
         };
         let note = async |number: u32, index: Option<u64>, bytes: u64| {
             let snapshot = index.map(|index| log_position(1, index));
-            node.group_log(number).record_snapshot(snapshot, bytes).await.expect("it runs");
+            node.group_log(number).note_snapshot_index_and_size(snapshot, bytes).await.expect("it runs");
             tokio::time::sleep(Duration::from_millis(1)).await;
         };
         let due = || pressure.borrow().due.clone();
@@ -138,7 +138,7 @@ async fn allowed_segments(free: u64) -> u64 {
     let disk = SimDisk::new(29);
     let config = WalConfig { segments_max: 40, ..SMALL };
     let node = start_wal(&disk, 1, config).expect("it opens");
-    node.group_log(1).record_snapshot(None, 1 << 20).await.expect("it runs");
+    node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
     append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
     tokio::time::sleep(limits::DISK_SPACE_AGE_MAX).await;
     disk.set_free_bytes(free * SMALL.segment_bytes);
@@ -176,8 +176,8 @@ fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
         assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Log));
         let memory_bytes = node.wal.stats().memory_bytes;
         assert!((150_000..=175_000).contains(&memory_bytes), "{memory_bytes}");
-        assert!(node.wal.reserve_for_append(3_000).is_ok(), "followers have a little more");
-        assert_eq!(node.wal.reserve_for_append(40_000).map(drop), Err(WalFullError::Log));
+        assert!(node.wal.reserve_for_follower_append(3_000).is_ok(), "followers have a little more");
+        assert_eq!(node.wal.reserve_for_follower_append(40_000).map(drop), Err(WalFullError::Log));
         while count.load(Ordering::Relaxed) < usize::try_from(index).expect("a few") {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -224,12 +224,12 @@ fn a_full_disk_refuses_entries_but_accepts_votes() {
         );
         assert!(node.wal.is_disk_full());
         // Entries from other leaders are accepted while any space is left.
-        while let Ok(_room) = node.wal.reserve_for_append(3_000) {
+        while let Ok(_room) = node.wal.reserve_for_follower_append(3_000) {
             append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
             index += 1;
         }
-        assert_eq!(node.wal.reserve_for_append(3_000).map(drop), Err(WalFullError::Disk));
+        assert_eq!(node.wal.reserve_for_follower_append(3_000).map(drop), Err(WalFullError::Disk));
         let (count, done) = counting_callback();
         for term in 0..4 {
             node.group_log(1).save_vote(vote_in_term(term), done()).await.expect("it runs");
@@ -258,7 +258,7 @@ fn wal_treats_a_disk_that_cannot_create_files_as_full() {
         let node = start_wal(&disk, 1, config).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
         tokio::time::sleep(Duration::from_millis(5)).await;
-        disk.set_refusal(SimDiskFailureMode::FileCreation(Errno::NOSPC.raw_os_error()));
+        disk.set_failure_mode(SimDiskFailureMode::FileCreation(Errno::NOSPC.raw_os_error()));
         let mut index = 1;
         while let Ok(_room) = node.wal.reserve_for_proposal(3_000) {
             append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
@@ -267,7 +267,7 @@ fn wal_treats_a_disk_that_cannot_create_files_as_full() {
         }
         assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Disk));
         assert!(node.wal.is_disk_full() && 5 < index, "{index}");
-        disk.set_refusal(SimDiskFailureMode::Nothing);
+        disk.set_failure_mode(SimDiskFailureMode::Nothing);
         tokio::time::sleep(limits::SEGMENT_RETRY_INTERVAL).await;
         node.wal.refresh_free_space();
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -289,7 +289,7 @@ fn writes_blocked_by_a_full_disk_resume_when_space_returns() {
             let disk = SimDisk::new(28);
             let node = start_wal(&disk, 1, SMALL).expect("it opens");
             append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
-            disk.set_refusal(refused);
+            disk.set_failure_mode(refused);
             let (count, done) = counting_callback();
             for term in 1..60 {
                 node.group_log(1).save_vote(vote_in_term(term), done()).await.expect("it runs");
@@ -298,7 +298,7 @@ fn writes_blocked_by_a_full_disk_resume_when_space_returns() {
             let saved = count.load(Ordering::Relaxed);
             assert!(saved < 59, "{refused:?}: there was room for all");
             assert_eq!(node.wal.reserve_for_proposal(1).map(drop), Err(expected), "{refused:?}");
-            disk.set_refusal(SimDiskFailureMode::Nothing);
+            disk.set_failure_mode(SimDiskFailureMode::Nothing);
             tokio::time::sleep(2 * limits::LOG_RETRY_INTERVAL).await;
             assert_eq!(count.load(Ordering::Relaxed), 59, "{refused:?}");
             node.stop().await;

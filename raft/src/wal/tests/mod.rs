@@ -44,7 +44,7 @@ struct RunningWal {
 fn start_wal(disk: &SimDisk, boot: u64, config: WalConfig) -> Result<RunningWal, WalError> {
     let start = if boot == 1 { WalOpenMode::Create } else { WalOpenMode::Reopen };
     let (wal, writer) = open_wal(&test_location(disk, boot), start, config)?;
-    let writer = spawn(writer.run_task(|| Duration::from_millis(1)));
+    let writer = spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));
     Ok(RunningWal { wal, writer })
 }
 

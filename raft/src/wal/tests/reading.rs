@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use steadfast_codec::limits;
 
 use super::super::archive::{self, SegmentBatchReader};
-use super::super::record::{WalRecord, find_entries};
+use super::super::record::{WalRecord, collect_group_entries};
 use super::*;
 use crate::sys::disk::sim::SimDiskFailureMode;
 
@@ -66,7 +66,7 @@ fn wal_segment_being_read_is_not_reused() {
         let mut found = Vec::new();
         while found.len() < 5 {
             let payload = batches.next_payload().expect("nobody has written there");
-            find_entries(&payload, group_id(1), &mut found).expect("it is as it was");
+            collect_group_entries(&payload, group_id(1), &mut found).expect("it is as it was");
         }
         assert_eq!(found, entries[..5]);
         let before = node.wal.stats().disk_bytes;
@@ -148,11 +148,11 @@ fn wal_entries_stay_readable_while_their_relocation_is_blocked() {
         append_each(&node.group_log(1), &entries).await;
         node.stop().await;
         let (wal, mut writer) = open_wal(&test_location(&disk, 2), WalOpenMode::Reopen, FORGETFUL).expect("it opens");
-        disk.set_refusal(SimDiskFailureMode::Changes(Errno::NOSPC.raw_os_error()));
+        disk.set_failure_mode(SimDiskFailureMode::Changes(Errno::NOSPC.raw_os_error()));
         let mut records = vec![WalRecord::Replace(group_id(1), 0, entries.clone().into())];
         writer.tail.write_batch(&mut records).expect_err("there is no room");
         assert_eq!(wal.group_log(group_id(1)).entries_in(0..99), entries, "not where they will be");
-        disk.set_refusal(SimDiskFailureMode::Nothing);
+        disk.set_failure_mode(SimDiskFailureMode::Nothing);
         writer.tail.write_batch(&mut records).expect("there is room");
         assert_eq!(wal.group_log(group_id(1)).entries_in(0..99), entries, "where they are now");
     });

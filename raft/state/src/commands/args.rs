@@ -87,7 +87,7 @@ impl<'a> RedisArgParser<'a> {
     }
 
     /// Declares that `release` introduced the last option.
-    pub(crate) fn require_release(&mut self, release: ReleaseVersion) {
+    pub(crate) fn raise_required_release(&mut self, release: ReleaseVersion) {
         self.release = self.release.max(release);
     }
 
@@ -228,7 +228,7 @@ impl<'a> RedisArgParser<'a> {
     }
 
     /// Takes the next argument if there is one: an option, in capitals.
-    pub(crate) fn next_option(&mut self) -> Option<String> {
+    pub(crate) fn next_word_uppercased(&mut self) -> Option<String> {
         let arg = self.args.next()?;
         Some(String::from_utf8_lossy(arg).to_ascii_uppercase())
     }

@@ -7,7 +7,7 @@
 use steadfast_codec::limits;
 
 use super::CommandSpec;
-use crate::entry::call::RedisCall;
+use crate::entry::call::RedisOpcodeAndArgs;
 use crate::keyspace::Keyspace;
 
 /// The estimate for work that only the limits of a call bound.
@@ -24,17 +24,17 @@ const SKETCH_STEPS: u64 = 32;
 /// Steps for the largest table of `LCS`.
 const LCS_STEPS: u64 = 1 << 14;
 
-/// What an operation declares of its work and its reply. [`Cost::KEYS`] is safe for most; a closer one is faster.
+/// What an operation declares of its work and its reply. [`CommandWorkAndReplyCost::KEYS`] is safe for most; a closer one is faster.
 #[derive(Clone, Copy, Debug)]
-pub struct Cost {
-    work: WorkEstimate,
+pub struct CommandWorkAndReplyCost {
+    work: CommandWorkFormula,
     reply: ReplySizeClass,
     searches: bool,
 }
 
 /// What the steps of a call depend on besides its arguments.
 #[derive(Clone, Copy, Debug)]
-enum WorkEstimate {
+enum CommandWorkFormula {
     Fixed(u64),
     /// The strings of its keys.
     Strings,
@@ -57,29 +57,29 @@ enum ReplySizeClass {
     Any,
 }
 
-impl Cost {
+impl CommandWorkAndReplyCost {
     /// It may visit all that its keys hold.
-    pub(crate) const KEYS: Self = Self::of(WorkEstimate::Keys);
+    pub(crate) const KEYS: Self = Self::of(CommandWorkFormula::Keys);
     /// It visits about one item for each argument.
-    pub(crate) const ARGUMENTS: Self = Self::of(WorkEstimate::Fixed(0));
+    pub(crate) const ARGUMENTS: Self = Self::of(CommandWorkFormula::Fixed(0));
     /// It takes one item, unless a count follows its key.
-    pub(crate) const POP: Self = Self::of(WorkEstimate::Pop);
+    pub(crate) const POP: Self = Self::of(CommandWorkFormula::Pop);
     /// It stores a string again, but leaves a collection in place.
-    pub(crate) const STRINGS: Self = Self::of(WorkEstimate::Strings);
+    pub(crate) const STRINGS: Self = Self::of(CommandWorkFormula::Strings);
     /// It may write the longest string.
-    pub(crate) const LONGEST_STRING: Self = Self::of(WorkEstimate::Fixed(STRING_STEPS_MAX));
+    pub(crate) const LONGEST_STRING: Self = Self::of(CommandWorkFormula::Fixed(STRING_STEPS_MAX));
     /// It changes one HyperLogLog.
-    pub(crate) const SKETCH: Self = Self::of(WorkEstimate::Fixed(SKETCH_STEPS));
+    pub(crate) const SKETCH: Self = Self::of(CommandWorkFormula::Fixed(SKETCH_STEPS));
     /// It merges one for each argument.
-    pub(crate) const SKETCHES: Self = Self::of(WorkEstimate::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
+    pub(crate) const SKETCHES: Self = Self::of(CommandWorkFormula::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
     /// It scans the bits of a string.
-    pub(crate) const BIT_SCAN: Self = Self::of(WorkEstimate::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
+    pub(crate) const BIT_SCAN: Self = Self::of(CommandWorkFormula::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
     /// It fills the table of `LCS`.
-    pub(crate) const LCS: Self = Self::of(WorkEstimate::Scan { steps: LCS_STEPS, steps_per_word: 0 });
+    pub(crate) const LCS: Self = Self::of(CommandWorkFormula::Scan { steps: LCS_STEPS, steps_per_word: 0 });
     /// Its work does not depend on the size of its keys alone.
-    pub(crate) const UNBOUNDED: Self = Self::of(WorkEstimate::Fixed(UNBOUNDED_STEPS));
+    pub(crate) const UNBOUNDED: Self = Self::of(CommandWorkFormula::Fixed(UNBOUNDED_STEPS));
 
-    const fn of(work: WorkEstimate) -> Self {
+    const fn of(work: CommandWorkFormula) -> Self {
         Self { work, reply: ReplySizeClass::Any, searches: false }
     }
 
@@ -94,49 +94,50 @@ impl Cost {
     }
 
     /// Its reply is one value with the option `GET`, and else short.
-    pub(crate) const fn value_reply_with_get(self) -> Self {
+    pub(crate) const fn value_reply_if_get_option(self) -> Self {
         Self { reply: ReplySizeClass::ValueWithGet, ..self }
     }
 
     /// As a read, it may visit far more items than it returns.
-    pub(crate) const fn searching(self) -> Self {
+    pub(crate) const fn with_long_search_flag(self) -> Self {
         Self { searches: true, ..self }
     }
 }
 
-impl RedisCall {
-    fn cost(&self) -> Cost {
-        CommandSpec::by_number(self.operation).map_or(Cost::KEYS, |operation| operation.cost)
+impl RedisOpcodeAndArgs {
+    fn cost(&self) -> CommandWorkAndReplyCost {
+        CommandSpec::by_number(self.operation).map_or(CommandWorkAndReplyCost::KEYS, |operation| operation.cost)
     }
 
     /// Returns its steps in an entry.
-    pub(crate) fn steps(&self, keyspace: &Keyspace) -> u64 {
-        let string =
-            |key| keyspace.key_bytes(key).saturating_sub(keyspace.collection_bytes(key)) / STRING_BYTES_PER_STEP;
+    pub(crate) fn estimated_work_steps(&self, keyspace: &Keyspace) -> u64 {
+        let string = |key| {
+            keyspace.key_and_value_size(key).saturating_sub(keyspace.collection_bytes(key)) / STRING_BYTES_PER_STEP
+        };
         let collection = |key| keyspace.collection_bytes(key) / COLLECTION_BYTES_PER_STEP;
         let data_steps = match self.cost().work {
-            WorkEstimate::Fixed(steps) => steps,
-            WorkEstimate::Strings => self.keys().map(string).sum(),
-            WorkEstimate::Pop if self.args.len() == 1 => 0,
-            _ if self.may_amplify_writes() => UNBOUNDED_STEPS,
-            WorkEstimate::Keys | WorkEstimate::Pop | WorkEstimate::Scan { .. } => {
+            CommandWorkFormula::Fixed(steps) => steps,
+            CommandWorkFormula::Strings => self.keys().map(string).sum(),
+            CommandWorkFormula::Pop if self.args.len() == 1 => 0,
+            _ if self.copies_stored_data() => UNBOUNDED_STEPS,
+            CommandWorkFormula::Keys | CommandWorkFormula::Pop | CommandWorkFormula::Scan { .. } => {
                 self.keys().map(|key| string(key) + collection(key)).sum()
             }
         };
-        self.args.len() as u64 + data_steps + self.string_steps()
+        self.args.len() as u64 + data_steps + self.string_scan_work_estimate()
     }
 
     /// Returns its steps of scanning strings, which its budget of items does not bound.
-    pub(super) fn string_steps(&self) -> u64 {
-        let WorkEstimate::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
+    pub(super) fn string_scan_work_estimate(&self) -> u64 {
+        let CommandWorkFormula::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
         steps + steps_per_word * self.args.len() as u64
     }
 
     /// Returns about how large its reply can be; 0 if it takes a few bytes.
     pub fn reply_bytes_max(&self) -> usize {
-        let Cost { work, reply, .. } = self.cost();
+        let CommandWorkAndReplyCost { work, reply, .. } = self.cost();
         let gets = || self.args.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
-        let has_count = matches!(work, WorkEstimate::Pop) && self.args.len() != 1;
+        let has_count = matches!(work, CommandWorkFormula::Pop) && self.args.len() != 1;
         match reply {
             ReplySizeClass::ValueWithGet if gets() => limits::VALUE_BYTES_MAX,
             ReplySizeClass::Value if !has_count => limits::VALUE_BYTES_MAX,

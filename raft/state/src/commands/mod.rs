@@ -15,7 +15,7 @@
 //! 1. An operation's position in the list is its permanent number: logs store it.
 //! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So each
 //!    operation is listed under the release that brought it, a later option says so with
-//!    [`RedisArgParser::require_release`], and a changed limit or behaviour depends on [`KeyspaceWriteView::release`].
+//!    [`RedisArgParser::raise_required_release`], and a changed limit or behaviour depends on [`KeyspaceWriteView::release`].
 //! 3. An operation that fails has changed nothing.
 
 use std::sync::LazyLock;
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, ReleaseVersion};
 
-use crate::entry::call::{CallReply, RedisCall};
+use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use crate::failure::{Failure, FailureKind};
 
 pub mod args;
@@ -51,7 +51,7 @@ mod tests;
 use crate::context::CommandLimitsAndSeed;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use args::{CommandArity, RedisArgParser};
-use cost::Cost;
+use cost::CommandWorkAndReplyCost;
 use script::ScriptScratchKeyspace;
 
 macro_rules! operations {
@@ -287,8 +287,8 @@ pub struct CommandSpec {
     pub category: crate::permissions::AclCategory,
     pub keys: KeySpec,
     /// How much it may do and return.
-    pub cost: Cost,
-    pub handler: CommandHandler,
+    pub cost: CommandWorkAndReplyCost,
+    pub handler: CommandParserByKind,
 }
 
 /// Which arguments are keys. All must be in one slot.
@@ -336,7 +336,7 @@ impl KeySpec {
 
 /// How an operation parses its arguments: it returns the action to run on the data.
 #[derive(Clone, Copy, Debug)]
-pub enum CommandHandler {
+pub enum CommandParserByKind {
     Read(fn(&mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure>),
     /// It may write, at most its arguments plus one value.
     Write(fn(&mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>),
@@ -345,18 +345,18 @@ pub enum CommandHandler {
     /// It runs a script, of which only the effects are logged: see [`script`].
     Script(fn(&mut RedisArgParser<'_>) -> Result<(), Failure>),
     /// Its results may differ between machines, so it is executed like a script.
-    Nondeterministic(fn(&mut RedisArgParser<'_>) -> Result<StagedCommandFn, Failure>),
+    Nondeterministic(fn(&mut RedisArgParser<'_>) -> Result<ScratchKeyspaceCommandFn, Failure>),
 }
 
 /// Reads. It depends only on its inputs: replicas must agree (decision 2).
-pub type ReadCommandFn = Box<dyn FnOnce(&KeyspaceReadView<'_>) -> Result<CallReply, Failure>>;
+pub type ReadCommandFn = Box<dyn FnOnce(&KeyspaceReadView<'_>) -> Result<RedisReply, Failure>>;
 /// Writes, under the same rule.
-pub type WriteCommandFn = Box<dyn FnOnce(&mut KeyspaceWriteView<'_>) -> Result<CallReply, Failure>>;
+pub type WriteCommandFn = Box<dyn FnOnce(&mut KeyspaceWriteView<'_>) -> Result<RedisReply, Failure>>;
 
 /// Writes through other operations, which are what is logged.
-pub type StagedCommandFn = Box<dyn FnOnce(&mut ScriptScratchKeyspace) -> Result<CallReply, Failure>>;
+pub type ScratchKeyspaceCommandFn = Box<dyn FnOnce(&mut ScriptScratchKeyspace) -> Result<RedisReply, Failure>>;
 
-impl From<Failure> for CallReply {
+impl From<Failure> for RedisReply {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
@@ -387,7 +387,7 @@ impl CommandSpec {
     }
 
     pub fn is_write(&self) -> bool {
-        !matches!(self.handler, CommandHandler::Read(_))
+        !matches!(self.handler, CommandParserByKind::Read(_))
     }
 
     pub fn key_args<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
@@ -421,7 +421,7 @@ impl KeySpec {
 
 /// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
 /// nodes run.
-pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
+pub fn validate_call(call: &RedisOpcodeAndArgs, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
     let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
     let (words, words_max) = (call.args.len(), limits::CALL_ARGS_MAX);
     if words_max < words {
@@ -430,10 +430,10 @@ pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'stat
     }
     let mut args = RedisArgParser::new(operation, &call.args);
     let parsed = match operation.handler {
-        CommandHandler::Read(parse) => parse(&mut args).map(drop),
-        CommandHandler::Write(parse) | CommandHandler::Copy(parse) => parse(&mut args).map(drop),
-        CommandHandler::Script(parse) => parse(&mut args),
-        CommandHandler::Nondeterministic(parse) => parse(&mut args).map(drop),
+        CommandParserByKind::Read(parse) => parse(&mut args).map(drop),
+        CommandParserByKind::Write(parse) | CommandParserByKind::Copy(parse) => parse(&mut args).map(drop),
+        CommandParserByKind::Script(parse) => parse(&mut args),
+        CommandParserByKind::Nondeterministic(parse) => parse(&mut args).map(drop),
     };
     // Redis counts the words before it reads any. A subcommand, which precedes the key, has counted its own.
     let fits = || operation.keys == KeySpec::SECOND || CommandArity::from_synopsis(operation.synopsis).accepts(words);
@@ -454,7 +454,7 @@ pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'stat
 /// Runs read-only calls until together they exceed one call's reply or item budget, or one exceeds its own item budget.
 /// The first always gets a result; the caller must retry the rest.
 pub(crate) fn run_read_calls(
-    calls: &[RedisCall],
+    calls: &[RedisOpcodeAndArgs],
     keyspace: &Keyspace,
     now: LogTime,
     mut context: CommandLimitsAndSeed,
@@ -463,17 +463,17 @@ pub(crate) fn run_read_calls(
     let (mut visited, mut built) = (0, 0);
     for call in calls {
         let view = keyspace.read_view(now, context);
-        let steps = usize::try_from(call.string_steps()).unwrap_or(usize::MAX);
-        let output = view.visit_budget().charge(steps).map_or_else(CallReply::from, |()| run_read_call(call, &view));
+        let steps = usize::try_from(call.string_scan_work_estimate()).unwrap_or(usize::MAX);
+        let output = view.visit_budget().charge(steps).map_or_else(RedisReply::from, |()| run_read_call(call, &view));
         (bytes, visited) = (bytes + output.approx_bytes(), visited + view.visited_count());
         let ran_out = output.failed_with(FailureKind::TooManyVisits);
         if (context.reply_bytes_max < bytes || ran_out) && !outputs.is_empty() {
             break;
         }
         // A single value is shared, not built.
-        built += if matches!(output, CallReply::Bytes(_)) { 0 } else { output.approx_bytes() };
+        built += if matches!(output, RedisReply::Bytes(_)) { 0 } else { output.approx_bytes() };
         outputs.push(output);
-        due = due.max(view.passed_deadline());
+        due = due.max(view.latest_overdue_deadline_seen());
         if context.visits_max <= visited || context.built_bytes_max <= built || ran_out {
             break;
         }
@@ -484,31 +484,31 @@ pub(crate) fn run_read_calls(
 
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
 /// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
-pub type ReadResultsOrExpiry = Result<Vec<CallReply>, LogTime>;
+pub type ReadResultsOrExpiry = Result<Vec<RedisReply>, LogTime>;
 
-fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> CallReply {
+fn run_read_call(call: &RedisOpcodeAndArgs, view: &KeyspaceReadView<'_>) -> RedisReply {
     let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-        let CommandHandler::Read(parse) = operation.handler else { return Err("this command writes".into()) };
+        let CommandParserByKind::Read(parse) = operation.handler else { return Err("this command writes".into()) };
         parse(&mut RedisArgParser::new(operation, &call.args))?(view)
     };
-    run().unwrap_or_else(CallReply::from)
+    run().unwrap_or_else(RedisReply::from)
 }
 
 /// Runs a call of an entry.
 fn run_call(
-    call: &RedisCall,
+    call: &RedisOpcodeAndArgs,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
     context: CommandLimitsAndSeed,
-) -> CallReply {
+) -> RedisReply {
     if !call.is_write() {
         let output = run_read_call(call, &keyspace.read_view(keyspace.now(), context));
-        return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(CallReply::from);
+        return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
     }
     let checkpoint = keyspace.savepoint_for_limits(|| quota_checked_keys(call), changes);
-    let output = write_if_reply_fits(call, keyspace, changes, context);
-    match keyspace.enforce_limits(checkpoint, changes) {
+    let output = write_or_undo_if_reply_too_big(call, keyspace, changes, context);
+    match keyspace.roll_back_if_over_limits(checkpoint, changes) {
         Ok(()) => output,
         Err(violation) => Failure::from(&violation).into(),
     }
@@ -516,19 +516,19 @@ fn run_call(
 
 /// Returns the keys for which a call is checked against the limits of namespaces. A consumer group records what it
 /// delivers, and must be able to drain a stream that is full.
-fn quota_checked_keys(call: &RedisCall) -> Vec<&[u8]> {
+fn quota_checked_keys(call: &RedisOpcodeAndArgs) -> Vec<&[u8]> {
     match CommandSpec::by_number(call.operation).map(|it| it.name) {
         Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
         _ => call.keys().collect(),
     }
 }
 
-fn write_if_reply_fits(
-    call: &RedisCall,
+fn write_or_undo_if_reply_too_big(
+    call: &RedisOpcodeAndArgs,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
     context: CommandLimitsAndSeed,
-) -> CallReply {
+) -> RedisReply {
     if limits::VALUE_BYTES_MAX < context.reply_bytes_max {
         // A write's reply is at most one value or its budget, so it is never undone.
         return run_write_call(call, &mut keyspace.begin_write(changes, context));
@@ -543,8 +543,8 @@ fn write_if_reply_fits(
 }
 
 /// Returns a reply if it fits the budget. An error always fits.
-pub(crate) fn check_reply_size(output: CallReply, bytes_max: usize) -> Result<CallReply, Failure> {
-    let fits = output.approx_bytes() <= bytes_max || matches!(output, CallReply::Failed(_) | CallReply::Error(_));
+pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<RedisReply, Failure> {
+    let fits = output.approx_bytes() <= bytes_max || matches!(output, RedisReply::Failed(_) | RedisReply::Error(_));
     if fits {
         Ok(output)
     } else {
@@ -552,18 +552,18 @@ pub(crate) fn check_reply_size(output: CallReply, bytes_max: usize) -> Result<Ca
     }
 }
 
-fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> CallReply {
+fn run_write_call(call: &RedisOpcodeAndArgs, edit: &mut KeyspaceWriteView<'_>) -> RedisReply {
     let mut run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-        let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
+        let (CommandParserByKind::Write(parse) | CommandParserByKind::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
         parse(&mut RedisArgParser::new(operation, &call.args))?(edit.set_event_name(operation.name))
     };
-    run().unwrap_or_else(CallReply::from)
+    run().unwrap_or_else(RedisReply::from)
 }
 
-impl RedisCall {
+impl RedisOpcodeAndArgs {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
         keys.select_keys(&self.args).map(|key| &key[..])
@@ -574,7 +574,7 @@ impl RedisCall {
     }
 
     /// Whether its nil is a null array, which RESP2 distinguishes from a null string.
-    pub fn returns_array(&self) -> bool {
+    pub fn nil_reply_is_null_array(&self) -> bool {
         CommandSpec::by_number(self.operation).is_some_and(|it| match it.name {
             "LPOP" | "RPOP" => 1 < self.args.len(),
             name => matches!(name, "LMPOP" | "ZMPOP" | "XREAD" | "XREADGROUP"),
@@ -582,8 +582,8 @@ impl RedisCall {
     }
 
     /// Whether it may write more than its arguments and a value.
-    pub(crate) fn may_amplify_writes(&self) -> bool {
+    pub(crate) fn copies_stored_data(&self) -> bool {
         let operation = CommandSpec::by_number(self.operation);
-        operation.is_some_and(|it| matches!(it.handler, CommandHandler::Copy(_)))
+        operation.is_some_and(|it| matches!(it.handler, CommandParserByKind::Copy(_)))
     }
 }

@@ -2,10 +2,10 @@
 
 use steadfast_codec::types::Key;
 
-use super::{CommandHandler, CommandSpec};
+use super::{CommandParserByKind, CommandSpec};
 use crate::entry::access::UserRights;
-use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
+use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
 impl CommandPermission {
@@ -14,8 +14,8 @@ impl CommandPermission {
         let operation = CommandSpec::by_number(number).expect("calls are of listed operations");
         let need = match operation.handler {
             // Each command of a script is checked when it runs.
-            CommandHandler::Read(_) | CommandHandler::Script(_) => RequiredAccess::Read,
-            CommandHandler::Write(_) | CommandHandler::Copy(_) | CommandHandler::Nondeterministic(_) => {
+            CommandParserByKind::Read(_) | CommandParserByKind::Script(_) => RequiredAccess::Read,
+            CommandParserByKind::Write(_) | CommandParserByKind::Copy(_) | CommandParserByKind::Nondeterministic(_) => {
                 RequiredAccess::Write
             }
         };
@@ -25,7 +25,7 @@ impl CommandPermission {
 
 impl UserRights {
     /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
-    pub fn check_call(&self, call: &RedisCall) -> Result<(), AccessDenied> {
+    pub fn check_call(&self, call: &RedisOpcodeAndArgs) -> Result<(), AccessDenied> {
         self.check_access(&CommandPermission::for_command(call.operation), call.keys())
     }
 
@@ -33,7 +33,7 @@ impl UserRights {
     /// a single command is part of the write, and `WATCH` was checked when it read.
     pub fn check_request(&self, request: &WriteRequest) -> Result<(), AccessDenied> {
         let check = |permission, key: &Key| self.check_access(&permission, [key.as_bytes()]);
-        if let WriteAtomicityMode::Transaction { .. } = request.mode {
+        if let SingleTxnOrBatchMode::Transaction { .. } = request.mode {
             request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }
         request.all_commands().try_for_each(|command| match command {
@@ -51,21 +51,21 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::entry::access::RoleGrant;
+    use crate::entry::access::RolePermissions;
 
     fn split_strings(args: &str) -> Vec<String> {
         args.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn test_grant(read: &str, write: &str, commands: &str) -> Arc<RoleGrant> {
+    fn test_grant(read: &str, write: &str, commands: &str) -> Arc<RolePermissions> {
         let [read, write, commands] = [read, write, commands].map(split_strings);
-        Arc::new(RoleGrant { read, write, commands, ..RoleGrant::default() })
+        Arc::new(RolePermissions { read, write, commands, ..RolePermissions::default() })
     }
 
     fn allows_command(rights: &UserRights, command: &str) -> bool {
         let mut words = split_strings(command).into_iter();
         let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
-        rights.check_call(&RedisCall { operation, args: words.map(Into::into).collect() }).is_ok()
+        rights.check_call(&RedisOpcodeAndArgs { operation, args: words.map(Into::into).collect() }).is_ok()
     }
 
     #[test]
@@ -103,7 +103,7 @@ mod tests {
     fn acl_narrows_a_key_listing_to_the_granted_prefixes() {
         let rights = UserRights(vec![test_grant("b/2 a/ a/x", "b/1", "+@all"), test_grant("c", "", "+get")]);
         let within = |prefix: &str| {
-            let parts = rights.narrow_prefix(&CommandPermission::SCAN, prefix.as_bytes());
+            let parts = rights.permitted_subprefixes(&CommandPermission::SCAN, prefix.as_bytes());
             parts.map(|parts| String::from_utf8(parts.join(&b' ')).unwrap())
         };
         assert_eq!(within("").unwrap(), "a/ b/1 b/2");

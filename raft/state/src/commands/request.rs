@@ -6,10 +6,10 @@ use steadfast_codec::types::{Key, Revision, Slot};
 use super::run_call;
 use super::string::increment::apply_increment;
 use crate::context::CommandLimitsAndSeed;
-use crate::entry::call::RedisCall;
+use crate::entry::call::RedisOpcodeAndArgs;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
-use crate::entry::request::{Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest};
+use crate::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
@@ -23,7 +23,7 @@ impl WriteRequest {
     /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::for_key_bytes);
-        slot.or_else(|| self.calls().find_map(RedisCall::slot))
+        slot.or_else(|| self.calls().find_map(RedisOpcodeAndArgs::slot))
     }
 
     /// Whether it contains scripts, and so must not be logged as it is.
@@ -38,11 +38,11 @@ impl WriteRequest {
 
 impl KeyCommand {
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::keys))
+        self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisOpcodeAndArgs::keys))
     }
 
     fn is_write(&self) -> bool {
-        self.as_call().map_or(!matches!(self, Self::Get(_)), RedisCall::is_write)
+        self.as_call().map_or(!matches!(self, Self::Get(_)), RedisOpcodeAndArgs::is_write)
     }
 }
 
@@ -52,7 +52,7 @@ impl Condition {
         match &self.predicate {
             Predicate::Absent => stored().is_none(),
             Predicate::Present => stored().is_some(),
-            Predicate::RevisionIs(revision) => keyspace.condition_revision(&self.key) == Some(*revision),
+            Predicate::RevisionIs(revision) => keyspace.key_or_miss_lease_revision(&self.key) == Some(*revision),
             Predicate::ValueIs(value) => {
                 let plain = stored().and_then(StoredKeyValue::as_string);
                 plain.is_some_and(|plain| plain.value_bytes() == value.as_bytes())
@@ -74,16 +74,16 @@ pub(crate) fn execute(
     let succeeded = request.conditions_hold(keyspace);
     let commands = match &request.mode {
         _ if succeeded => &request.commands[..],
-        WriteAtomicityMode::Transaction { otherwise, .. } => &otherwise[..],
-        WriteAtomicityMode::Single => {
+        SingleTxnOrBatchMode::Transaction { otherwise, .. } => &otherwise[..],
+        SingleTxnOrBatchMode::Single => {
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
             return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) });
         }
-        WriteAtomicityMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
+        SingleTxnOrBatchMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
     };
     let checkpoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
     let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
-    keyspace.enforce_limits(checkpoint, changes).map(|()| result)
+    keyspace.roll_back_if_over_limits(checkpoint, changes).map(|()| result)
 }
 
 /// Returns the keys for which commands are checked together against the limits of namespaces. Calls are checked one by
@@ -97,12 +97,12 @@ fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<&[u8]> {
 
 fn run_commands(
     commands: &[KeyCommand],
-    mode: &WriteAtomicityMode,
+    mode: &SingleTxnOrBatchMode,
     succeeded: bool,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
 ) -> WriteResult {
-    let aborts_at_limit = matches!(mode, WriteAtomicityMode::Batch(options) if options.is_transaction);
+    let aborts_at_limit = matches!(mode, SingleTxnOrBatchMode::Batch(options) if options.is_transaction);
     let may_abort = |command: &KeyCommand| match command {
         KeyCommand::Get(_) | KeyCommand::Increment(_) => true,
         KeyCommand::Put { .. } | KeyCommand::Delete(_) => false,
@@ -111,7 +111,7 @@ fn run_commands(
     // A command that fails has changed nothing, so only those before the last that may abort are ever undone.
     let undoable = commands.iter().rposition(may_abort).unwrap_or(0);
     let mut start = (0 < undoable).then(|| keyspace.savepoint(changes));
-    let (before, mut context) = (keyspace.revision(), CommandLimitsAndSeed::of(mode));
+    let (before, mut context) = (keyspace.revision(), CommandLimitsAndSeed::for_atomicity_mode(mode));
     let mut results = SmallVec::with_capacity(commands.len());
     for (index, command) in commands.iter().enumerate() {
         if let Some(start) = start.as_mut().filter(|_| index < undoable && command.is_write()) {
@@ -137,7 +137,7 @@ fn run_commands(
         }
         return aborted;
     }
-    let changed = matches!(mode, WriteAtomicityMode::Transaction { .. }) && before < keyspace.revision();
+    let changed = matches!(mode, SingleTxnOrBatchMode::Transaction { .. }) && before < keyspace.revision();
     WriteResult::Executed { succeeded, changed, results }
 }
 
@@ -150,7 +150,7 @@ fn run_command(
     context: &mut CommandLimitsAndSeed,
 ) -> Result<KeyCommandResult, AbortReason> {
     let room = context.reply_bytes_max;
-    let mut edit = keyspace.begin_write(changes, *context).continuing_mutation(before);
+    let mut edit = keyspace.begin_write(changes, *context).share_revision_if_advanced(before);
     Ok(match command {
         KeyCommand::Get(key) => {
             let found = get_versioned_value(&edit, key)?;
@@ -160,7 +160,10 @@ fn run_command(
         }
         KeyCommand::Put { key, value, ttl } => {
             let deadline = ttl.map(|ttl| edit.deadline_after(ttl)).or_else(|| edit.default_deadline(key));
-            KeyCommandResult::Stored { created: !edit.set_event_name("SET").put(key, value, deadline), deadline }
+            KeyCommandResult::Stored {
+                created: !edit.set_event_name("SET").put_and_report_if_existed(key, value, deadline),
+                deadline,
+            }
         }
         KeyCommand::Delete(key) => KeyCommandResult::Deleted { existed: edit.set_event_name("DEL").remove(key) },
         KeyCommand::Increment(asked) => {

@@ -9,7 +9,7 @@ use super::args::{RedisArgParser, SYNTAX_ERROR, parse_cursor};
 use super::glob::glob_matches;
 use super::hash::HashReadView;
 use crate::context::ItemVisitBudget;
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::values::map::{FieldMap, FieldPair};
@@ -28,7 +28,7 @@ impl CollectionScanArgs {
     fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         let (key, cursor) = (args.next_key()?, parse_cursor(args.next_bytes()?)?);
         let (mut pattern, mut count) = (None, 10);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "MATCH" if 0 < args.remaining() => pattern = Some(args.next_bytes()?.clone()),
                 "COUNT" if 0 < args.remaining() => count = args.next_integer()?,
@@ -67,7 +67,10 @@ impl<'a> ScannedCollection<'a> {
     }
 
     /// Returns the live entries, if some stored ones have expired.
-    fn live_if_any_expired(self, mut visits: ItemVisitBudget<'_>) -> Result<Option<Vec<FieldPair<'a>>>, Failure> {
+    fn live_fields_if_any_expired(
+        self,
+        mut visits: ItemVisitBudget<'_>,
+    ) -> Result<Option<Vec<FieldPair<'a>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
         if fields.live_count() == fields.stored_fields().len() {
             return Ok(None);
@@ -81,7 +84,7 @@ impl<'a> ScannedCollection<'a> {
 pub(crate) fn parse_collection_scan(
     args: &mut RedisArgParser<'_>,
     find: ScanCollectionLookupFn,
-    value: fn(FieldPair<'_>) -> Option<CallReply>,
+    value: fn(FieldPair<'_>) -> Option<RedisReply>,
 ) -> Result<ReadCommandFn, Failure> {
     let CollectionScanArgs { key, cursor, pattern, count } = CollectionScanArgs::parse(args)?;
     Ok(Box::new(move |view| {
@@ -95,9 +98,9 @@ pub(crate) fn parse_collection_scan(
             found.is_some_and(|names| names.is_live(name))
                 && pattern.as_ref().is_none_or(|pattern| glob_matches(pattern, name))
         };
-        let shown = |pair: FieldPair<'_>| std::iter::once(CallReply::Bytes(pair.name.to_bytes())).chain(value(pair));
+        let shown = |pair: FieldPair<'_>| std::iter::once(RedisReply::Bytes(pair.name.to_bytes())).chain(value(pair));
         let items = page.into_iter().filter(is_wanted).flat_map(shown).collect();
-        Ok(CallReply::List(vec![CallReply::Bytes(next.to_string().into()), CallReply::List(items)]))
+        Ok(RedisReply::List(vec![RedisReply::Bytes(next.to_string().into()), RedisReply::List(items)]))
     }))
 }
 
@@ -106,7 +109,7 @@ pub(crate) fn parse_random_member(
     args: &mut RedisArgParser<'_>,
     option: &'static str,
     find: ScanCollectionLookupFn,
-    value: fn(FieldPair<'_>) -> CallReply,
+    value: fn(FieldPair<'_>) -> RedisReply,
 ) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let count = if 0 < args.remaining() { Some(args.next_integer()?) } else { None };
@@ -116,7 +119,7 @@ pub(crate) fn parse_random_member(
         ));
     }
     args.expect_at_most(1)?;
-    let with_values = match args.next_option() {
+    let with_values = match args.next_word_uppercased() {
         None => false,
         Some(arg) if arg == option => true,
         Some(_) => return Err(SYNTAX_ERROR),
@@ -126,11 +129,11 @@ pub(crate) fn parse_random_member(
     }
     Ok(Box::new(move |view| {
         let (names, mut room) = (find(view, &key)?, view.reply_budget());
-        let name = |pair: FieldPair<'_>| CallReply::Bytes(pair.name.to_bytes());
+        let name = |pair: FieldPair<'_>| RedisReply::Bytes(pair.name.to_bytes());
         let Some(names) = names else {
-            return Ok(if count.is_some() { CallReply::List(Vec::new()) } else { CallReply::Nil });
+            return Ok(if count.is_some() { RedisReply::List(Vec::new()) } else { RedisReply::Nil });
         };
-        let left = names.live_if_any_expired(view.visit_budget())?;
+        let left = names.live_fields_if_any_expired(view.visit_budget())?;
         let len = left.as_ref().map_or(names.stored_map().len(), Vec::len);
         let drawn = view.seeded_rng().pick_indexes(count.unwrap_or(1), len, view.visit_budget())?;
         let pairs = drawn.into_iter().filter_map(|at| match &left {
@@ -141,12 +144,12 @@ pub(crate) fn parse_random_member(
         if with_values {
             let both = pairs
                 .map(|pair| Ok((room.charge_reply(name(pair), instead)?, room.charge_reply(value(pair), instead)?)));
-            return Ok(CallReply::Pairs(both.collect::<Result<_, Failure>>()?));
+            return Ok(RedisReply::Pairs(both.collect::<Result<_, Failure>>()?));
         }
         let mut names = pairs.map(|pair| room.charge_reply(name(pair), instead));
         match count {
-            None => names.next().unwrap_or(Ok(CallReply::Nil)),
-            Some(_) => Ok(CallReply::List(names.collect::<Result<_, _>>()?)),
+            None => names.next().unwrap_or(Ok(RedisReply::Nil)),
+            Some(_) => Ok(RedisReply::List(names.collect::<Result<_, _>>()?)),
         }
     }))
 }

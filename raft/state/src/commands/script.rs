@@ -19,11 +19,11 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_integer};
-use super::cost::Cost;
-use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
+use super::cost::CommandWorkAndReplyCost;
+use super::{CommandParserByKind, CommandSpec, KeySpec, run_call, run_read_call};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::access::UserRights;
-use crate::entry::call::{CallReply, RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
+use crate::entry::call::{RedisOpcodeAndArgs, RedisReply, ScriptPublishedMessage, ScriptTimeLimit};
 use crate::entry::request::BatchExecutionContext;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::UndoLog;
@@ -34,30 +34,31 @@ const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
 const EVALSHA_SYNOPSIS: &str = "sha1 numkeys [key ...] [arg ...]";
 const FCALL_SYNOPSIS: &str = "function numkeys [key ...] [arg ...]";
 
-const fn script_command(name: &'static str, synopsis: &'static str, summary: &'static str) -> CommandSpec {
+const fn script_command_spec(name: &'static str, synopsis: &'static str, summary: &'static str) -> CommandSpec {
     CommandSpec {
         name,
         synopsis,
         summary,
         category: AclCategory::Scripting,
         keys: KeySpec::COUNTED_BY_SECOND,
-        cost: Cost::KEYS,
-        handler: CommandHandler::Script(check_script_args),
+        cost: CommandWorkAndReplyCost::KEYS,
+        handler: CommandParserByKind::Script(check_script_args),
     }
 }
 
 pub(crate) const EVAL: CommandSpec =
-    script_command("EVAL", EVAL_SYNOPSIS, "Runs a Lua script atomically: all or nothing.");
+    script_command_spec("EVAL", EVAL_SYNOPSIS, "Runs a Lua script atomically: all or nothing.");
 pub(crate) const EVALSHA: CommandSpec =
-    script_command("EVALSHA", EVALSHA_SYNOPSIS, "Runs a script cached on this node, by its SHA-1.");
-pub(crate) const EVAL_RO: CommandSpec = script_command("EVAL_RO", EVAL_SYNOPSIS, "Read-only variant of EVAL.");
+    script_command_spec("EVALSHA", EVALSHA_SYNOPSIS, "Runs a script cached on this node, by its SHA-1.");
+pub(crate) const EVAL_RO: CommandSpec = script_command_spec("EVAL_RO", EVAL_SYNOPSIS, "Read-only variant of EVAL.");
 pub(crate) const EVALSHA_RO: CommandSpec =
-    script_command("EVALSHA_RO", EVALSHA_SYNOPSIS, "Read-only variant of EVALSHA.");
+    script_command_spec("EVALSHA_RO", EVALSHA_SYNOPSIS, "Read-only variant of EVALSHA.");
 /// Calls a function. The receiving node replaces its name with a script.
-pub const FCALL: CommandSpec = script_command("FCALL", FCALL_SYNOPSIS, "Calls a function loaded by FUNCTION LOAD.");
+pub const FCALL: CommandSpec =
+    script_command_spec("FCALL", FCALL_SYNOPSIS, "Calls a function loaded by FUNCTION LOAD.");
 /// Calls one that only reads.
 pub const FCALL_RO: CommandSpec =
-    script_command("FCALL_RO", FCALL_SYNOPSIS, "Calls a function with the no-writes flag.");
+    script_command_spec("FCALL_RO", FCALL_SYNOPSIS, "Calls a function with the no-writes flag.");
 
 /// Redis's error for an unknown script hash. Clients then send the source.
 pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
@@ -100,18 +101,18 @@ pub struct ScriptInvocation<'a> {
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
     /// Set if this is an operation executed like a script, rather than Lua source.
-    pub operation: Option<&'a RedisCall>,
+    pub operation: Option<&'a RedisOpcodeAndArgs>,
 }
 
-impl RedisCall {
+impl RedisOpcodeAndArgs {
     pub fn as_script(&self) -> Option<ScriptInvocation<'_>> {
         let operation = CommandSpec::by_number(self.operation)?;
-        if let CommandHandler::Nondeterministic(_) = operation.handler {
+        if let CommandParserByKind::Nondeterministic(_) = operation.handler {
             let (text, operation) = (self.args.first()?, Some(self));
             let (keys, args) = (&[][..], &[][..]);
             return Some(ScriptInvocation { text, is_hash: false, is_read_only: false, keys, args, operation });
         }
-        let CommandHandler::Script(_) = operation.handler else { return None };
+        let CommandParserByKind::Script(_) = operation.handler else { return None };
         let [text, count, rest @ ..] = &self.args[..] else { return None };
         let count = usize::try_from(parse_integer(count)?).ok()?;
         let (keys, args) = rest.split_at_checked(count)?;
@@ -146,14 +147,14 @@ pub struct ScriptScratchKeyspace {
     /// The context of the next recorded call.
     context: Option<CommandLimitsAndSeed>,
     unlogged_context: Option<CommandLimitsAndSeed>,
-    written: Vec<RedisCall>,
+    written: Vec<RedisOpcodeAndArgs>,
     /// What undoes the innermost [`ScriptScratchKeyspace::run_atomically`], while there is one.
     undo: Option<UndoLog>,
     /// Messages to publish once the calls are logged.
     published: Vec<ScriptPublishedMessage>,
     bytes: usize,
     /// The accounted size of the largest key that the last script grew.
-    grown_key_bytes: u64,
+    largest_grown_key_size: u64,
     key_scope: ScriptKeyScope,
     is_read_only: bool,
     is_brief: bool,
@@ -174,7 +175,7 @@ impl ScriptScratchKeyspace {
     }
 
     /// Returns the resulting keyspace and the recorded calls.
-    pub(crate) fn finish(self) -> (Keyspace, Vec<RedisCall>) {
+    pub(crate) fn into_keyspace_and_writes(self) -> (Keyspace, Vec<RedisOpcodeAndArgs>) {
         (self.keyspace, self.written)
     }
 
@@ -187,8 +188,8 @@ impl ScriptScratchKeyspace {
     }
 
     /// Returns the peak accounted size of the largest key that the last script grew; 0 if it grew none.
-    pub fn grown_key_bytes(&self) -> u64 {
-        self.grown_key_bytes
+    pub fn largest_grown_key_size(&self) -> u64 {
+        self.largest_grown_key_size
     }
 
     pub fn seed(&self) -> u64 {
@@ -203,8 +204,8 @@ impl ScriptScratchKeyspace {
         self.is_read_only = true;
     }
 
-    pub fn redis_call(&mut self, name: &[u8], args: Vec<Bytes>) -> CallReply {
-        self.validate_and_execute(name, args).unwrap_or_else(CallReply::from)
+    pub fn redis_call(&mut self, name: &[u8], args: Vec<Bytes>) -> RedisReply {
+        self.validate_and_execute(name, args).unwrap_or_else(RedisReply::from)
     }
 
     /// Whether the caller's rights allow a command.
@@ -225,7 +226,7 @@ impl ScriptScratchKeyspace {
         })
     }
 
-    fn validate_and_execute(&mut self, name: &[u8], args: Vec<Bytes>) -> Result<CallReply, Failure> {
+    fn validate_and_execute(&mut self, name: &[u8], args: Vec<Bytes>) -> Result<RedisReply, Failure> {
         self.check_permission(name, &args)?;
         let Some((number, operation)) = CommandSpec::by_name(name) else {
             return self.run_non_data_command(name, &args);
@@ -233,10 +234,10 @@ impl ScriptScratchKeyspace {
         if operation.keys == KeySpec::NONE {
             return Err(NOT_ALLOWED_HERE);
         }
-        if matches!(operation.handler, CommandHandler::Script(_)) {
+        if matches!(operation.handler, CommandParserByKind::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
-        let call = RedisCall { operation: number, args };
+        let call = RedisOpcodeAndArgs { operation: number, args };
         super::validate_call(&call, self.keyspace.release()).map_err(|why| {
             let instead = "Wrong number of args calling Redis command from script";
             if why.kind() == FailureKind::WrongArity { instead.into() } else { why }
@@ -255,7 +256,7 @@ impl ScriptScratchKeyspace {
                  give them a common {tag}, and pass one at least",
             ));
         }
-        if let CommandHandler::Nondeterministic(_) = operation.handler {
+        if let CommandParserByKind::Nondeterministic(_) = operation.handler {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
         }
@@ -263,17 +264,21 @@ impl ScriptScratchKeyspace {
     }
 
     /// Runs an operation whose writes are logged instead of itself.
-    pub fn run_nondeterministic(&mut self, call: &RedisCall) -> Result<CallReply, Failure> {
+    pub fn run_nondeterministic(&mut self, call: &RedisOpcodeAndArgs) -> Result<RedisReply, Failure> {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-        let CommandHandler::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
+        let CommandParserByKind::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
         parse(&mut RedisArgParser::new(operation, &call.args))?(self)
     }
 
     /// Runs a nested call, which must not fail.
-    pub(crate) fn write_nested(&mut self, operation: &CommandSpec, args: Vec<Bytes>) -> Result<CallReply, Failure> {
+    pub(crate) fn run_and_record_write_command(
+        &mut self,
+        operation: &CommandSpec,
+        args: Vec<Bytes>,
+    ) -> Result<RedisReply, Failure> {
         let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let output = self.execute_and_record(&RedisCall { operation, args });
-        if let CallReply::Failed(why) = output { Err(why) } else { Ok(output) }
+        let output = self.execute_and_record(&RedisOpcodeAndArgs { operation, args });
+        if let RedisReply::Failed(why) = output { Err(why) } else { Ok(output) }
     }
 
     /// Returns what a read would see now.
@@ -282,7 +287,7 @@ impl ScriptScratchKeyspace {
     }
 
     /// Records a message. Its receivers are not known yet.
-    fn queue_publish(&mut self, is_sharded: bool, args: &[Bytes; 2]) -> Result<CallReply, Failure> {
+    fn queue_publish(&mut self, is_sharded: bool, args: &[Bytes; 2]) -> Result<RedisReply, Failure> {
         if self.is_read_only {
             return Err("Write commands are not allowed from read-only scripts.".into());
         }
@@ -291,22 +296,22 @@ impl ScriptScratchKeyspace {
             return Err(Failure::limit_exceeded("the channel's name is too long"));
         }
         let message = ScriptPublishedMessage { is_sharded, channel, payload };
-        self.bytes += message.reply_bytes();
+        self.bytes += message.encoded_size();
         if limits::TRANSACTION_BYTES_MAX < self.bytes {
             return Err(Failure::limit_exceeded("the script publishes and writes too much"));
         }
         self.published.push(message);
-        Ok(CallReply::Integer(0))
+        Ok(RedisReply::Integer(0))
     }
 
-    pub(crate) fn attach_published(&mut self, reply: CallReply) -> CallReply {
+    pub(crate) fn attach_published_messages(&mut self, reply: RedisReply) -> RedisReply {
         match std::mem::take(&mut self.published) {
             none if none.is_empty() => reply,
-            messages => CallReply::WithMessages(Box::new(reply), messages),
+            messages => RedisReply::WithMessages(Box::new(reply), messages),
         }
     }
 
-    fn run_non_data_command(&mut self, name: &[u8], args: &[Bytes]) -> Result<CallReply, Failure> {
+    fn run_non_data_command(&mut self, name: &[u8], args: &[Bytes]) -> Result<RedisReply, Failure> {
         match (name.to_ascii_uppercase().as_slice(), args) {
             (name @ (b"PUBLISH" | b"SPUBLISH"), [_, _]) => {
                 let args = args.first_chunk().expect("there are two");
@@ -315,11 +320,11 @@ impl ScriptScratchKeyspace {
             (b"TIME", []) => {
                 let ms = self.now().0;
                 let parts = [ms / 1_000, ms % 1_000 * 1_000];
-                Ok(CallReply::List(parts.map(|it| CallReply::Bytes(it.to_string().into())).to_vec()))
+                Ok(RedisReply::List(parts.map(|it| RedisReply::Bytes(it.to_string().into())).to_vec()))
             }
-            (b"PING", []) => Ok(CallReply::Status("PONG".into())),
-            (b"PING" | b"ECHO", [arg]) => Ok(CallReply::Bytes(arg.clone())),
-            (b"SELECT", [index]) if index == "0" => Ok(CallReply::Done),
+            (b"PING", []) => Ok(RedisReply::Status("PONG".into())),
+            (b"PING" | b"ECHO", [arg]) => Ok(RedisReply::Bytes(arg.clone())),
+            (b"SELECT", [index]) if index == "0" => Ok(RedisReply::Done),
             (b"KEYS" | b"SCAN" | b"FLUSHALL" | b"FLUSHDB", _) => Err(NOT_ALLOWED_HERE),
             (name, _) if FORBIDDEN_COMMANDS.contains(&name) => Err(NOT_ALLOWED.into()),
             _ => Err("Unknown Redis command called from script".into()),
@@ -327,7 +332,7 @@ impl ScriptScratchKeyspace {
     }
 
     /// Runs a call, and records it if it changed anything.
-    pub(crate) fn execute_and_record(&mut self, call: &RedisCall) -> CallReply {
+    pub(crate) fn execute_and_record(&mut self, call: &RedisOpcodeAndArgs) -> RedisReply {
         let (Some(context), Some(aside)) = (self.context, self.unlogged_context) else {
             unreachable!("a stage begins with what calls are given")
         };
@@ -344,12 +349,12 @@ impl ScriptScratchKeyspace {
         if let Some(undo) = &mut self.undo {
             call.keys().for_each(|key| undo.save(&self.keyspace, key));
         }
-        let largest = |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_bytes(key)).max().unwrap_or(0);
+        let largest = |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_and_value_size(key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.revision(), largest(&self.keyspace));
         let output = run_call(call, &mut self.keyspace, &mut AppliedKeyChanges::default(), context);
         if self.keyspace.revision() != before {
             let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
-            self.grown_key_bytes = self.grown_key_bytes.max(largest.unwrap_or(0));
+            self.largest_grown_key_size = self.largest_grown_key_size.max(largest.unwrap_or(0));
             self.bytes = bytes;
             self.written.push(call.clone());
             self.context = Some(context.for_next_call(context.reply_bytes_max.saturating_sub(output.approx_bytes())));
@@ -358,7 +363,10 @@ impl ScriptScratchKeyspace {
     }
 
     /// Runs steps atomically, rolling back if they fail.
-    pub(crate) fn run_atomically(&mut self, steps: impl FnOnce(&mut Self) -> Result<CallReply, Failure>) -> CallReply {
+    pub(crate) fn run_atomically(
+        &mut self,
+        steps: impl FnOnce(&mut Self) -> Result<RedisReply, Failure>,
+    ) -> RedisReply {
         let (outer, context) = (self.undo.replace(self.keyspace.begin_undo_log()), self.context);
         let (written, published, bytes) = (self.written.len(), self.published.len(), self.bytes);
         let result = steps(self);
@@ -386,8 +394,8 @@ impl ScriptScratchKeyspace {
         script: &ScriptInvocation<'_>,
         key_scope: ScriptKeyScope,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> Result<CallReply, Failure> {
-        (self.key_scope, self.is_read_only, self.grown_key_bytes) = (key_scope, script.is_read_only, 0);
+    ) -> Result<RedisReply, Failure> {
+        (self.key_scope, self.is_read_only, self.largest_grown_key_size) = (key_scope, script.is_read_only, 0);
         let (result, after) = run(script, std::mem::take(self));
         *self = after;
         result
@@ -395,7 +403,7 @@ impl ScriptScratchKeyspace {
 }
 
 /// Runs a script's source, and hands back the stage.
-pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeyspace) -> (Result<CallReply, Failure>, ScriptScratchKeyspace)
+pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeyspace) -> (Result<RedisReply, Failure>, ScriptScratchKeyspace)
     + Send
     + 'a;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::CommandSpec;
 use super::args::parse_block_timeout;
 use super::stream::read::{XreadArgPositions, parse_block_ms};
-use crate::entry::call::RedisCall;
+use crate::entry::call::RedisOpcodeAndArgs;
 
 /// What a client waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,22 +18,22 @@ pub struct BlockingSpec {
     /// How long at most. `None`: for ever.
     pub timeout: Option<Duration>,
     /// The keys that it waits for; any one suffices.
-    pub keys: Vec<BlockedKey>,
+    pub keys: Vec<BlockingKeyAndProbe>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BlockedKey {
+pub struct BlockingKeyAndProbe {
     pub key: Bytes,
     /// Reports what is available: a count of items that clients consume, or any other non-nil for all clients.
-    pub probe: RedisCall,
+    pub probe: RedisOpcodeAndArgs,
 }
 
-impl BlockedKey {
+impl BlockingKeyAndProbe {
     fn new(key: &Bytes, count: &str, args: &[&[u8]]) -> Self {
         let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        Self { key: Bytes::copy_from_slice(key), probe: RedisCall { operation, args } }
+        Self { key: Bytes::copy_from_slice(key), probe: RedisOpcodeAndArgs { operation, args } }
     }
 }
 
@@ -61,7 +61,7 @@ impl BlockingArgLayout {
     }
 }
 
-impl RedisCall {
+impl RedisOpcodeAndArgs {
     /// Returns what the call waits for when there is no data, if it blocks.
     pub fn blocking_spec(&self) -> Option<BlockingSpec> {
         let operation = CommandSpec::by_number(self.operation)?;
@@ -73,7 +73,7 @@ impl RedisCall {
         let longest = parse_block_timeout(timeout?).ok().filter(|longest| !longest.is_zero());
         let keys = operation.key_args(&self.args);
         let keys = keys.take(if form == BlockingArgLayout::Move { 1 } else { usize::MAX });
-        let awaited = keys.map(|key| BlockedKey::new(key, length, &[key])).collect();
+        let awaited = keys.map(|key| BlockingKeyAndProbe::new(key, length, &[key])).collect();
         Some(BlockingSpec { timeout: longest, keys: awaited })
     }
 
@@ -87,8 +87,8 @@ impl RedisCall {
             return None;
         }
         let awaited = keys.iter().zip(ids).map(|(key, id)| match group {
-            Some(group) => BlockedKey::new(key, "XUNREAD", &[key, group]),
-            None => BlockedKey::new(key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
+            Some(group) => BlockingKeyAndProbe::new(key, "XUNREAD", &[key, group]),
+            None => BlockingKeyAndProbe::new(key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
         });
         let timeout = (0 < timeout).then_some(Duration::from_millis(timeout));
         Some(BlockingSpec { timeout, keys: awaited.collect() })
@@ -96,12 +96,13 @@ impl RedisCall {
 
     /// Returns the positions of ids that mean the stream's last entry, each with the call that resolves it. A client
     /// waiting for new entries must know after which id.
-    pub fn unresolved_last_ids(&self) -> Vec<(usize, Self)> {
+    pub fn xinfo_calls_for_dollar_ids(&self) -> Vec<(usize, Self)> {
         let is_read = CommandSpec::by_number(self.operation).is_some_and(|it| it.name == "XREAD");
         let keys = if is_read { XreadArgPositions::locate(&self.args).keys } else { 0..0 };
         let open = keys.clone().filter(|at| self.args[at + keys.len()] == "$");
         open.map(|at| {
-            let BlockedKey { probe, .. } = BlockedKey::new(&self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
+            let BlockingKeyAndProbe { probe, .. } =
+                BlockingKeyAndProbe::new(&self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
             (at + keys.len(), probe)
         })
         .collect()
@@ -137,10 +138,10 @@ impl RedisCall {
 mod tests {
     use super::*;
 
-    fn parse_call(text: &'static str) -> RedisCall {
+    fn parse_call(text: &'static str) -> RedisOpcodeAndArgs {
         let mut words = text.split(' ').map(Bytes::from);
         let (operation, _) = CommandSpec::by_name(&words.next().expect("a name")).expect("it is listed");
-        let call = RedisCall { operation, args: words.collect() };
+        let call = RedisOpcodeAndArgs { operation, args: words.collect() };
         crate::commands::validate_call(&call, steadfast_codec::types::ReleaseVersion::LATEST).expect("it is right");
         call
     }
@@ -148,7 +149,7 @@ mod tests {
     #[track_caller]
     fn assert_blocks_on(text: &'static str, keys: &'static str, length: &str, ms: u64, of_b: &'static str) {
         let wait = parse_call(text).blocking_spec().expect("it waits");
-        let of = |key: &'static str| BlockedKey::new(&key.into(), length, &[key.as_bytes()]);
+        let of = |key: &'static str| BlockingKeyAndProbe::new(&key.into(), length, &[key.as_bytes()]);
         assert_eq!(wait.keys, keys.split(' ').map(of).collect::<Vec<_>>());
         assert_eq!(wait.timeout, (0 < ms).then_some(Duration::from_millis(ms)));
         assert_eq!(parse_call(text).restrict_to_key(&Bytes::from_static(b"b")), parse_call(of_b));
@@ -170,13 +171,13 @@ mod tests {
     #[test]
     fn blocking_stream_reads_report_the_awaited_ids() {
         let wait = parse_call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $").blocking_spec().expect("it waits");
-        let of = |key: &'static str, count| BlockedKey { key: key.into(), probe: parse_call(count) };
+        let of = |key: &'static str, count| BlockingKeyAndProbe { key: key.into(), probe: parse_call(count) };
         let (a, b) = ("XREAD COUNT 1 STREAMS a 1-1", "XREAD COUNT 1 STREAMS b $");
         assert_eq!(wait.keys, [of("a", a), of("b", b)]);
         assert_eq!(wait.timeout, Some(Duration::from_millis(20)));
         let asked = parse_call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $");
         assert_eq!(asked.restrict_to_key(&"b".into()), parse_call("XREAD COUNT 5 BLOCK 20 STREAMS b $"));
-        assert_eq!(asked.unresolved_last_ids(), [(8, parse_call("XINFO STREAM b"))]);
+        assert_eq!(asked.xinfo_calls_for_dollar_ids(), [(8, parse_call("XINFO STREAM b"))]);
         let asked = parse_call("XREADGROUP GROUP streams c BLOCK 0 STREAMS a >");
         let wait = asked.blocking_spec().expect("it waits");
         assert_eq!(wait, BlockingSpec { timeout: None, keys: vec![of("a", "XUNREAD a streams")] });

@@ -10,7 +10,7 @@ use steadfast_codec::{Encode, layout};
 pub struct UserDirectory {
     /// Incremented by every change.
     pub version: u64,
-    pub roles: BTreeMap<String, Arc<RoleGrant>>,
+    pub roles: BTreeMap<String, Arc<RolePermissions>>,
     pub users: BTreeMap<String, UserRecord>,
 }
 
@@ -19,7 +19,7 @@ pub struct UserRecord {
     pub is_enabled: bool,
     pub roles: BTreeSet<String>,
     /// Its direct grants, from `ACL SETUSER`.
-    pub direct_grant: Arc<RoleGrant>,
+    pub direct_grant: Arc<RolePermissions>,
     /// One salt for all its passwords, so that a login costs one hash.
     pub salt: [u8; 16],
     pub passwords: BTreeSet<SecretHash>,
@@ -43,7 +43,7 @@ pub struct UserToken {
 pub struct SecretHash(pub [u8; 32]);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RoleGrant {
+pub struct RolePermissions {
     /// Everything, whatever the other fields say: a user manager could grant itself the rest.
     pub is_admin: bool,
     /// Prefixes of keys that may be read.
@@ -59,7 +59,7 @@ pub struct RoleGrant {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UserRights(pub Vec<Arc<RoleGrant>>);
+pub struct UserRights(pub Vec<Arc<RolePermissions>>);
 
 impl fmt::Debug for SecretHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,7 +93,7 @@ impl UserDirectory {
     }
 }
 
-impl RoleGrant {
+impl RolePermissions {
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
@@ -103,7 +103,7 @@ layout!(struct UserDirectory { version, roles, users });
 layout!(struct UserRecord { is_enabled, roles, direct_grant, salt, passwords, tokens });
 layout!(struct UserToken { name, hash, expires_at_ms });
 layout!(struct SecretHash { 0 });
-layout!(struct RoleGrant { is_admin, read, write, watch, channels, commands });
+layout!(struct RolePermissions { is_admin, read, write, watch, channels, commands });
 layout!(struct UserRights { 0 });
 
 #[cfg(test)]
@@ -114,17 +114,18 @@ mod tests {
 
     use super::*;
     use crate::entry::meta::MetaCommand;
-    use crate::entry::{CommandBatchLogEntry, LogCommand};
+    use crate::entry::{LogCommand, TimestampedLogCommands};
     use crate::machine::ShardStateMachine;
     use crate::machine::content::SnapshotStateLoader;
 
     fn sample_users() -> UserDirectory {
-        let grant = RoleGrant { read: vec!["a".into()], commands: vec!["+get".into()], ..RoleGrant::default() };
+        let grant =
+            RolePermissions { read: vec!["a".into()], commands: vec!["+get".into()], ..RolePermissions::default() };
         let token = UserToken { name: "t".into(), hash: SecretHash([3; 32]), expires_at_ms: Some(9) };
         let user = UserRecord {
             is_enabled: true,
             roles: ["r".into()].into(),
-            direct_grant: Arc::new(RoleGrant { is_admin: true, ..RoleGrant::default() }),
+            direct_grant: Arc::new(RolePermissions { is_admin: true, ..RolePermissions::default() }),
             salt: [1; 16],
             passwords: [SecretHash([2; 32])].into(),
             tokens: vec![token],
@@ -166,7 +167,7 @@ mod tests {
         let outdated = UserDirectory { version: 1, ..UserDirectory::default() };
         let commands = [sample_users(), outdated].map(|it| LogCommand::Meta(MetaCommand::Users(it.into())));
         let (mut state, commands) = (ShardStateMachine::default(), commands.into());
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
         let mut loader = SnapshotStateLoader::default();
         state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
         assert_eq!(**loader.finish().unwrap().cluster_map().users(), sample_users());

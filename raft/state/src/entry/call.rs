@@ -23,7 +23,7 @@ use steadfast_codec::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RedisCall {
+pub struct RedisOpcodeAndArgs {
     /// Its permanent number.
     pub operation: u16,
     pub args: Vec<Bytes>,
@@ -42,14 +42,14 @@ pub enum ScriptTimeLimit {
 
 impl ScriptTimeLimit {
     /// Returns the error that the call at this position got in a trial.
-    pub(crate) fn trial_failure_at(&self, position: usize) -> Option<&Failure> {
+    pub(crate) fn trial_run_failure_of_call(&self, position: usize) -> Option<&Failure> {
         let Self::AfterTrial(failed) = self else { return None };
         failed.iter().find(|(failed, _)| *failed == position).map(|(_, why)| why)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallReply {
+pub enum RedisReply {
     Nil,
     /// Success, without a value.
     Done,
@@ -83,7 +83,7 @@ pub struct ScriptPublishedMessage {
 }
 
 impl ScriptPublishedMessage {
-    pub(crate) fn reply_bytes(&self) -> usize {
+    pub(crate) fn encoded_size(&self) -> usize {
         1 + 4 + self.channel.len() + 4 + self.payload.len()
     }
 }
@@ -106,7 +106,7 @@ const NAMED: u8 = 13;
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
-impl RedisCall {
+impl RedisOpcodeAndArgs {
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
@@ -116,16 +116,16 @@ impl RedisCall {
 pub const CALLS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
-layout!(struct RedisCall { operation, args });
+layout!(struct RedisOpcodeAndArgs { operation, args });
 layout!(struct ScriptPublishedMessage { is_sharded, channel, payload });
 
-impl From<&Key> for CallReply {
+impl From<&Key> for RedisReply {
     fn from(key: &Key) -> Self {
         Self::Bytes(Bytes::copy_from_slice(key.as_bytes()))
     }
 }
 
-impl CallReply {
+impl RedisReply {
     pub fn from_count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).expect("what is in memory is counted in 64 bits"))
     }
@@ -150,7 +150,7 @@ impl CallReply {
             Self::Error(text) | Self::Number(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
             Self::WithMessages(reply, messages) => {
-                5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::reply_bytes).sum::<usize>()
+                5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
             }
         }
     }
@@ -194,7 +194,7 @@ impl CallReply {
     }
 }
 
-impl Encode for CallReply {
+impl Encode for RedisReply {
     fn put(&self, out: &mut impl ByteSink) {
         match self {
             Self::Nil => NIL.put(out),
@@ -218,7 +218,7 @@ impl Encode for CallReply {
     }
 }
 
-impl Decode for CallReply {
+impl Decode for RedisReply {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         Self::decode_nested(input, DEPTH_MAX)
     }

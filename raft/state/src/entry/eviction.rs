@@ -31,7 +31,7 @@ pub enum EvictionPolicy {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EvictionOrder {
+pub enum EvictionAlgorithm {
     Lfu,
     Lru,
     /// Whether they were used soon after they were created, and since.
@@ -42,7 +42,7 @@ pub enum EvictionOrder {
 
 /// Which keys a policy may evict. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum EvictionScope {
+pub enum EvictableKeyClass {
     Nothing,
     /// Keys with a time to live.
     Expiring,
@@ -87,14 +87,14 @@ impl EvictionPolicy {
     }
 
     /// Returns its ranking. `None`: it evicts nothing.
-    pub fn order(self) -> Option<EvictionOrder> {
+    pub fn order(self) -> Option<EvictionAlgorithm> {
         match self {
             Self::NoEviction => None,
-            Self::AllKeysLfu | Self::VolatileLfu => Some(EvictionOrder::Lfu),
-            Self::AllKeysLru | Self::VolatileLru => Some(EvictionOrder::Lru),
-            Self::AllKeysRandom | Self::VolatileRandom => Some(EvictionOrder::Random),
-            Self::AllKeysS3Fifo | Self::VolatileS3Fifo => Some(EvictionOrder::S3Fifo),
-            Self::VolatileTtl => Some(EvictionOrder::Ttl),
+            Self::AllKeysLfu | Self::VolatileLfu => Some(EvictionAlgorithm::Lfu),
+            Self::AllKeysLru | Self::VolatileLru => Some(EvictionAlgorithm::Lru),
+            Self::AllKeysRandom | Self::VolatileRandom => Some(EvictionAlgorithm::Random),
+            Self::AllKeysS3Fifo | Self::VolatileS3Fifo => Some(EvictionAlgorithm::S3Fifo),
+            Self::VolatileTtl => Some(EvictionAlgorithm::Ttl),
         }
     }
 
@@ -103,16 +103,16 @@ impl EvictionPolicy {
         matches!(self, Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom | Self::AllKeysS3Fifo)
     }
 
-    pub fn scope(self) -> EvictionScope {
+    pub fn scope(self) -> EvictableKeyClass {
         match self.order() {
-            None => EvictionScope::Nothing,
-            Some(_) if self.evicts_all_keys() => EvictionScope::All,
-            Some(_) => EvictionScope::Expiring,
+            None => EvictableKeyClass::Nothing,
+            Some(_) if self.evicts_all_keys() => EvictableKeyClass::All,
+            Some(_) => EvictableKeyClass::Expiring,
         }
     }
 
-    pub fn tracks_usage(self) -> bool {
-        matches!(self.order(), Some(EvictionOrder::Lfu | EvictionOrder::Lru | EvictionOrder::S3Fifo))
+    pub fn needs_access_stats(self) -> bool {
+        matches!(self.order(), Some(EvictionAlgorithm::Lfu | EvictionAlgorithm::Lru | EvictionAlgorithm::S3Fifo))
     }
 }
 
@@ -136,7 +136,7 @@ impl FromStr for EvictionPolicy {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EvictionDirective {
+pub struct EvictionLimitsAndReads {
     /// The policy for a full node. Namespaces over their quota evict by their own policies in any case.
     pub policy: EvictionPolicy,
     /// The shard's byte limit after the entry is applied.
@@ -150,14 +150,14 @@ pub struct EvictionDirective {
     pub namespace_reads: Vec<(u8, u32)>,
 }
 
-/// Bytes of an [`EvictionDirective`] without reads.
+/// Bytes of an [`EvictionLimitsAndReads`] without reads.
 pub const EVICTION_BYTES: usize = 1 + 8 + 4 + 2;
 /// Bytes of a read of a namespace.
 pub const NAMESPACE_READ_BYTES: usize = 1 + 4;
 
 layout!(enum EvictionPolicy as u8, "policy", Self::ALL);
 
-impl Encode for EvictionDirective {
+impl Encode for EvictionLimitsAndReads {
     fn put(&self, out: &mut impl ByteSink) {
         (self.policy, self.bytes_max, self.keys_max, &self.reads).put(out);
         if !self.namespace_reads.is_empty() {
@@ -166,7 +166,7 @@ impl Encode for EvictionDirective {
     }
 }
 
-impl EvictionDirective {
+impl EvictionLimitsAndReads {
     /// Reads one. The entry's version says whether it has reads of namespaces.
     pub(super) fn get(input: &mut impl ByteSource, has_namespaces: bool) -> Result<Self, DecodeError> {
         let (policy, bytes_max, keys_max, reads) = input.read()?;

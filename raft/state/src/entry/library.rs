@@ -53,7 +53,7 @@ mod tests {
 
     use super::*;
     use crate::entry::meta::MetaCommand;
-    use crate::entry::{CommandBatchLogEntry, LogCommand};
+    use crate::entry::{LogCommand, TimestampedLogCommands};
     use crate::machine::ShardStateMachine;
     use crate::machine::content::SnapshotStateLoader;
 
@@ -66,7 +66,7 @@ mod tests {
         assert!((0..golden.len()).all(|end| FunctionLibraries::get(&mut &golden[..end]).is_err()));
         let (mut state, commands) =
             (ShardStateMachine::default(), vec![LogCommand::Meta(MetaCommand::Libraries(libraries.into()))]);
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
         let (mut loader, mut out) = (SnapshotStateLoader::default(), BytesMut::new());
         state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
         loader.finish().unwrap().cluster_map().libraries().put(&mut out);

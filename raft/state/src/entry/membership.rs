@@ -9,14 +9,14 @@ use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
     Add {
-        addresses: NodeAddresses,
+        addresses: PeerAndHttpAddresses,
         /// The zone it is in. Empty: none.
         zone: String,
     },
     /// Adds a node that takes over the replicas of `node`, which is then removed.
     Replace {
         node: NodeId,
-        addresses: NodeAddresses,
+        addresses: PeerAndHttpAddresses,
         /// The zone it is in. Empty: none.
         zone: String,
     },
@@ -37,7 +37,7 @@ pub enum MembershipRequest {
 
 /// A change of the map that is valid for only one version of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterMapDecision {
+pub enum MembershipOperationStep {
     /// Begins an operation, numbered by the map version that this creates.
     Begin {
         request: MembershipRequest,
@@ -65,7 +65,7 @@ pub enum ClusterMapDecision {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingMembershipChange {
+pub struct PendingShardReplicaChange {
     /// The map version that began it, which identifies it.
     pub number: u64,
     /// The target voters, preferred leader first.
@@ -75,7 +75,7 @@ pub struct PendingMembershipChange {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeAddresses {
+pub struct PeerAndHttpAddresses {
     /// By its peers: `host:port`.
     pub peer: String,
     /// By clients: a URL. Empty until the node has announced it.

@@ -8,7 +8,7 @@ use steadfast_codec::types::{ClusterId, GroupId, NodeId, ReleaseVersion, Replica
 use super::access::UserDirectory;
 use super::eviction::EvictionPolicy;
 use super::library::FunctionLibraries;
-use super::membership::{ClusterMapDecision, NodeAddresses};
+use super::membership::{MembershipOperationStep, PeerAndHttpAddresses};
 use super::namespace::NamespaceTable;
 
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
@@ -24,7 +24,7 @@ pub enum MetaCommand {
         epoch: SlotMapEpoch,
     },
     /// Records a node's current addresses. Ignored if the node is unknown.
-    Announce { node: NodeId, addresses: NodeAddresses },
+    Announce { node: NodeId, addresses: PeerAndHttpAddresses },
     /// Records a node's zone. Ignored if the node is unknown.
     SetZone {
         node: NodeId,
@@ -57,7 +57,7 @@ pub enum MetaCommand {
     Decide {
         /// The version of that map.
         at: SlotMapEpoch,
-        decision: Box<ClusterMapDecision>,
+        decision: Box<MembershipOperationStep>,
     },
 }
 
@@ -67,7 +67,7 @@ pub enum MetaCommand {
 pub struct InitialClusterMap {
     pub cluster: ClusterId,
     /// Its nodes, by ascending id.
-    pub nodes: Vec<(NodeId, NodeAddresses)>,
+    pub nodes: Vec<(NodeId, PeerAndHttpAddresses)>,
     /// Its shards, the meta shard included, by ascending id.
     pub shards: Vec<ShardRecord>,
 }

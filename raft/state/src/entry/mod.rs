@@ -1,6 +1,6 @@
 //! Log entries, the commands in them, and the state machine's replies.
 //!
-//! A [`CommandBatchLogEntry`] is a timestamp and a list of commands; each command has its own reply. Everything that
+//! A [`TimestampedLogCommands`] is a timestamp and a list of commands; each command has its own reply. Everything that
 //! affects a result is in the entry or in the state, never in configuration (decision 2).
 
 use std::ops::RangeInclusive;
@@ -19,18 +19,18 @@ pub mod namespace;
 pub mod reply;
 pub mod request;
 
-use self::eviction::EvictionDirective;
+use self::eviction::EvictionLimitsAndReads;
 use self::meta::MetaCommand;
 use self::request::WriteRequest;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommandBatchLogEntry {
+pub struct TimestampedLogCommands {
     /// The leader's log time when it proposed the entry.
     pub stamp: LogTime,
     /// How many expired keys the entry removes at most.
     pub expired_max: u32,
     /// The eviction to run after its commands. Only if every replica supports it.
-    pub eviction: Option<EvictionDirective>,
+    pub eviction: Option<EvictionLimitsAndReads>,
     /// At most [`steadfast_codec::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only advances the
     /// time.
     pub commands: Vec<LogCommand>,

@@ -50,7 +50,7 @@ pub enum NamespaceError {
 
 impl NamespaceConfig {
     /// Returns the policy that applies at its quota.
-    pub(crate) fn quota_policy(&self) -> EvictionPolicy {
+    pub(crate) fn eviction_policy_at_quota(&self) -> EvictionPolicy {
         self.quota_bytes.and(self.policy).unwrap_or(EvictionPolicy::NoEviction)
     }
 
@@ -72,7 +72,7 @@ impl NamespaceTable {
     }
 
     /// Returns the index of the namespace of `key`. The error is the number of namespaces before the key.
-    pub fn find_by_key(&self, key: &[u8]) -> Result<usize, usize> {
+    pub fn binary_search_by_key_prefix(&self, key: &[u8]) -> Result<usize, usize> {
         self.list.binary_search_by(|it| it.prefix.as_bytes().cmp(key.get(..it.prefix.len()).unwrap_or(key)))
     }
 
@@ -104,7 +104,7 @@ impl NamespaceTable {
     }
 
     /// Returns the table for one of this many data shards, with its share of the quotas.
-    pub fn per_shard_share(&self, shards: u64) -> Self {
+    pub fn with_quotas_divided_per_shard(&self, shards: u64) -> Self {
         let mut share = self.clone();
         for namespace in share.list.iter_mut().filter(|it| !it.has_hash_tag()) {
             namespace.quota_bytes = namespace.quota_bytes.map(|quota| quota / shards);
@@ -120,7 +120,7 @@ impl NamespaceTable {
 /// A limit of a namespace that a write would have exceeded. The write has changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceViolation {
-    pub limit: NamespaceLimit,
+    pub limit: QuotaOrValueSizeLimit,
     pub bytes_max: u64,
     pub namespace: String,
 }
@@ -128,7 +128,7 @@ pub struct NamespaceViolation {
 /// The limits of a namespace. The numbers are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum NamespaceLimit {
+pub enum QuotaOrValueSizeLimit {
     /// The shard's share of the quota.
     Quota = 0,
     /// The largest value.
@@ -138,8 +138,8 @@ pub enum NamespaceLimit {
 impl From<&NamespaceViolation> for Failure {
     fn from(violation: &NamespaceViolation) -> Self {
         let kind = match violation.limit {
-            NamespaceLimit::Quota => FailureKind::OutOfMemory,
-            NamespaceLimit::ValueSize => FailureKind::Limit,
+            QuotaOrValueSizeLimit::Quota => FailureKind::OutOfMemory,
+            QuotaOrValueSizeLimit::ValueSize => FailureKind::Limit,
         };
         let advice = "the command changed nothing, see `steadfast namespace list`";
         Self::new(kind, format!("{violation}; {advice}"))
@@ -150,10 +150,10 @@ impl fmt::Display for NamespaceViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { limit, bytes_max, namespace } = self;
         match limit {
-            NamespaceLimit::Quota => {
+            QuotaOrValueSizeLimit::Quota => {
                 write!(f, "the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota")
             }
-            NamespaceLimit::ValueSize => {
+            QuotaOrValueSizeLimit::ValueSize => {
                 write!(f, "values in the namespace {namespace} have at most {bytes_max} bytes")
             }
         }
@@ -178,7 +178,7 @@ impl Decode for NamespaceTable {
 
 layout!(struct NamespaceConfig { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
 layout!(struct NamespaceViolation { limit, bytes_max, namespace });
-layout!(enum NamespaceLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
+layout!(enum QuotaOrValueSizeLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
 
 #[cfg(test)]
 mod tests {
@@ -213,7 +213,10 @@ mod tests {
         for prefix in ["", "a", "ab", "abc"] {
             assert_eq!(all.set(test_namespace("m", prefix)), Err(NamespaceError::Overlaps("n".into())));
         }
-        assert_eq!(["a", "ab", "abc", "b"].map(|key| all.find_by_key(key.as_bytes())), [Err(0), Ok(0), Ok(0), Err(1)]);
+        assert_eq!(
+            ["a", "ab", "abc", "b"].map(|key| all.binary_search_by_key_prefix(key.as_bytes())),
+            [Err(0), Ok(0), Ok(0), Err(1)]
+        );
         for name in ["", "..", "a\"", "a\n", &"a".repeat(NAMESPACE_NAME_BYTES_MAX + 1)] {
             assert_eq!(all.set(test_namespace(name, "z")), Err(NamespaceError::BadName));
         }
@@ -228,7 +231,7 @@ mod tests {
     fn quota_is_divided_unless_the_prefix_has_a_hash_tag() {
         for (prefix, share) in [("a", 2), ("a{", 2), ("{}{a}", 2), ("a{b}", 8)] {
             let all = NamespaceTable { version: 1, list: vec![test_namespace("n", prefix)] };
-            assert_eq!(all.per_shard_share(4).list[0].quota_bytes, Some(share), "{prefix}");
+            assert_eq!(all.with_quotas_divided_per_shard(4).list[0].quota_bytes, Some(share), "{prefix}");
         }
     }
 }

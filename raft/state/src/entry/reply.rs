@@ -3,14 +3,14 @@
 use smallvec::SmallVec;
 use steadfast_codec::types::{LogTime, Revision, SlotMapEpoch, Value};
 
-use super::call::CallReply;
+use super::call::RedisReply;
 use super::increment::{IncrementError, IncrementResult};
 use super::namespace::NamespaceViolation;
 
 /// The reply to one command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommandReply {
-    pub result: CommandResult,
+pub struct LogCommandReply {
+    pub result: LogCommandResult,
     /// The shard's count of mutations right after the command: the revision of the last key that it wrote.
     pub applied: Revision,
     /// The shard's time as the command was applied.
@@ -19,7 +19,7 @@ pub struct CommandReply {
 
 /// The result of one command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandResult {
+pub enum LogCommandResult {
     /// A request was decided.
     Write(WriteResult),
     /// The shard does not own the slot of one of its keys, so nothing changed.
@@ -88,7 +88,7 @@ pub enum KeyCommandResult {
     /// The sum was stored.
     Incremented(IncrementResult),
     /// The reply of a call.
-    Output(CallReply),
+    Output(RedisReply),
 }
 
 /// A string as a transaction read it.
@@ -126,14 +126,14 @@ impl WriteResult {
     }
 
     /// Returns the replies of its calls.
-    pub fn outputs(&self) -> impl Iterator<Item = &CallReply> {
+    pub fn call_replies(&self) -> impl Iterator<Item = &RedisReply> {
         self.results()
             .iter()
             .filter_map(|result| if let KeyCommandResult::Output(output) = result { Some(output) } else { None })
     }
 
     /// Does the same by value. `None`: they did not run.
-    pub fn into_outputs(self) -> Option<Vec<CallReply>> {
+    pub fn into_call_replies(self) -> Option<Vec<RedisReply>> {
         let Self::Executed { results, .. } = self else { return None };
         let mut outputs = Vec::with_capacity(results.len());
         outputs.extend(

@@ -12,7 +12,7 @@ use smallvec::{SmallVec, smallvec};
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
 
 use super::access::UserRights;
-use super::call::{RedisCall, ScriptTimeLimit};
+use super::call::{RedisOpcodeAndArgs, ScriptTimeLimit};
 use super::increment::IncrementCommand;
 
 /// Commands for one shard, which run in order and without interleaving if all conditions hold.
@@ -26,12 +26,12 @@ pub struct WriteRequest {
     /// Each sees what those before it did. Most requests have one, which needs no allocation.
     pub commands: SmallVec<[KeyCommand; 1]>,
     /// What a failed condition or command means for the others.
-    pub mode: WriteAtomicityMode,
+    pub mode: SingleTxnOrBatchMode,
 }
 
 /// The rules that a request runs by. The constructors of [`WriteRequest`] say which commands each takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WriteAtomicityMode {
+pub enum SingleTxnOrBatchMode {
     /// One command, with at most one condition on its key.
     Single,
     /// As etcd's `Txn`: all commands take effect, with one revision, or none does. All keys are in one slot.
@@ -82,7 +82,7 @@ pub enum KeyCommand {
     /// Adds to a number. Boxed, because commands are moved often and few are increments.
     Increment(Box<IncrementCommand>),
     /// Runs an operation of [`crate::commands`].
-    Call(RedisCall),
+    Call(RedisOpcodeAndArgs),
 }
 
 /// What must hold for a key.
@@ -129,28 +129,28 @@ impl WriteRequest {
         otherwise: Vec<KeyCommand>,
         read_bytes_max: u32,
     ) -> Self {
-        let mode = WriteAtomicityMode::Transaction { otherwise, read_bytes_max };
+        let mode = SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max };
         Self { conditions, commands: then.into(), mode }
     }
 
     /// Returns a batch. Each condition is [`Predicate::Unchanged`].
     pub fn batch(
         conditions: Vec<Condition>,
-        calls: impl IntoIterator<Item = RedisCall>,
+        calls: impl IntoIterator<Item = RedisOpcodeAndArgs>,
         options: BatchExecutionContext,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
-        Self { conditions, commands, mode: WriteAtomicityMode::Batch(options) }
+        Self { conditions, commands, mode: SingleTxnOrBatchMode::Batch(options) }
     }
 
     /// Returns its options, if it is a batch.
     pub fn batch_options(&self) -> Option<&BatchExecutionContext> {
-        if let WriteAtomicityMode::Batch(options) = &self.mode { Some(options) } else { None }
+        if let SingleTxnOrBatchMode::Batch(options) = &self.mode { Some(options) } else { None }
     }
 
     /// Returns them for a change.
     pub fn batch_options_mut(&mut self) -> Option<&mut BatchExecutionContext> {
-        if let WriteAtomicityMode::Batch(options) = &mut self.mode { Some(options) } else { None }
+        if let SingleTxnOrBatchMode::Batch(options) = &mut self.mode { Some(options) } else { None }
     }
 
     /// Returns a batch whose scripts may run this long.
@@ -164,29 +164,29 @@ impl WriteRequest {
     /// Returns the commands that may run, whether or not the conditions hold.
     pub fn all_commands(&self) -> impl Iterator<Item = &KeyCommand> {
         let otherwise = match &self.mode {
-            WriteAtomicityMode::Transaction { otherwise, .. } => &otherwise[..],
-            WriteAtomicityMode::Single | WriteAtomicityMode::Batch(_) => &[],
+            SingleTxnOrBatchMode::Transaction { otherwise, .. } => &otherwise[..],
+            SingleTxnOrBatchMode::Single | SingleTxnOrBatchMode::Batch(_) => &[],
         };
         self.commands.iter().chain(otherwise)
     }
 
     /// Returns the calls among its commands.
-    pub fn calls(&self) -> impl Iterator<Item = &RedisCall> {
+    pub fn calls(&self) -> impl Iterator<Item = &RedisOpcodeAndArgs> {
         self.commands.iter().filter_map(KeyCommand::as_call)
     }
 
     /// Returns its size besides calls, which count by their arguments: a transaction's conditions and commands.
     pub fn transaction_item_count(&self) -> usize {
         match self.mode {
-            WriteAtomicityMode::Single => 1,
-            WriteAtomicityMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
-            WriteAtomicityMode::Batch(_) => 0,
+            SingleTxnOrBatchMode::Single => 1,
+            SingleTxnOrBatchMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
+            SingleTxnOrBatchMode::Batch(_) => 0,
         }
     }
 
     /// Whether it is a read-only transaction, for which an unknown outcome is harmless.
     pub fn is_read_only(&self) -> bool {
-        matches!(self.mode, WriteAtomicityMode::Transaction { .. })
+        matches!(self.mode, SingleTxnOrBatchMode::Transaction { .. })
             && self.all_commands().all(|command| matches!(command, KeyCommand::Get(_)))
     }
 }
@@ -194,7 +194,7 @@ impl WriteRequest {
 /// A put, delete or increment without a condition.
 impl From<KeyCommand> for WriteRequest {
     fn from(command: KeyCommand) -> Self {
-        Self { conditions: Vec::new(), commands: smallvec![command], mode: WriteAtomicityMode::Single }
+        Self { conditions: Vec::new(), commands: smallvec![command], mode: SingleTxnOrBatchMode::Single }
     }
 }
 
@@ -209,12 +209,12 @@ impl KeyCommand {
     }
 
     /// Returns the call that it is, if it is one.
-    pub(crate) fn as_call(&self) -> Option<&RedisCall> {
+    pub(crate) fn as_call(&self) -> Option<&RedisOpcodeAndArgs> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 
     /// Does the same by value.
-    pub fn into_call(self) -> Option<RedisCall> {
+    pub fn into_call(self) -> Option<RedisOpcodeAndArgs> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 }

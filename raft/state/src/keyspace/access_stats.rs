@@ -20,8 +20,8 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::event::{KeyEffect, KeyEvent};
-use super::sketch::{COUNT_MAX, FrequencySketch, SketchDecay};
-use crate::entry::eviction::EvictionOrder;
+use super::sketch::{COUNT_MAX, FrequencySketch, SketchDecayMode};
+use crate::entry::eviction::EvictionAlgorithm;
 use crate::values::sequence::ItemSequence;
 
 /// Counters for each key that is stored.
@@ -66,41 +66,41 @@ impl EvictionAccessStats {
     /// Counts a use of each of these keys. `keys` is the number stored; aging assumes at least `keys_min`.
     pub fn record_accesses(
         &mut self,
-        order: EvictionOrder,
+        order: EvictionAlgorithm,
         hashes: impl Iterator<Item = u32>,
         keys: usize,
         keys_min: u64,
     ) {
-        let is_fifo = order == EvictionOrder::S3Fifo;
+        let is_fifo = order == EvictionAlgorithm::S3Fifo;
         if !is_fifo && self.has_s3_fifo_state() {
             (self.ghosts, self.small_queue) = Default::default();
         }
         self.counts.reserve(keys * if is_fifo { FIFO_COUNTERS_PER_KEY } else { COUNTERS_PER_KEY });
         let mut uses = 0;
         for hash in hashes {
-            let count = if order == EvictionOrder::Lru { COUNT_MAX } else { self.estimate(hash) + 1 };
+            let count = if order == EvictionAlgorithm::Lru { COUNT_MAX } else { self.estimate(hash) + 1 };
             self.counts.raise_to(hash, count);
             uses += 1;
         }
         let keys = keys_min.max(keys as u64);
         match order {
-            EvictionOrder::Lfu => self.counts.age(uses, keys * LFU_HALVING_USES, SketchDecay::Halve),
-            EvictionOrder::Lru => self.counts.age(uses, keys / LRU_DECAYS, SketchDecay::Decrement),
-            EvictionOrder::S3Fifo | EvictionOrder::Random | EvictionOrder::Ttl => {}
+            EvictionAlgorithm::Lfu => self.counts.age(uses, keys * LFU_HALVING_USES, SketchDecayMode::Halve),
+            EvictionAlgorithm::Lru => self.counts.age(uses, keys / LRU_DECAYS, SketchDecayMode::Decrement),
+            EvictionAlgorithm::S3Fifo | EvictionAlgorithm::Random | EvictionAlgorithm::Ttl => {}
         }
     }
 
     /// S3-FIFO: a new key joins the small queue, unless it is a ghost. Writing an existing key counts as a use.
-    pub(super) fn record_write(&mut self, event: &KeyEvent, keys: usize) {
+    pub(super) fn record_s3_fifo_write(&mut self, event: &KeyEvent, keys: usize) {
         let KeyEffect::Put { created, .. } = event.effect else { return };
         let hash = key_hash(event.key.as_bytes());
         if created && self.ghosts.estimate(hash) == 0 {
             self.small_queue.push(event.key.as_bytes());
         } else if created {
-            self.record_promotion(keys);
+            self.age_counts_on_promotion(keys);
         } else if 0 < self.estimate(hash) || !event.operation.contains("EXPIRE") {
             // Collections get their first time to live by a second command.
-            self.record_accesses(EvictionOrder::S3Fifo, [hash].into_iter(), keys, 0);
+            self.record_accesses(EvictionAlgorithm::S3Fifo, [hash].into_iter(), keys, 0);
         }
     }
 
@@ -108,11 +108,11 @@ impl EvictionAccessStats {
     pub(super) fn add_ghost(&mut self, hash: u32, keys: usize) {
         self.ghosts.reserve(keys * FIFO_COUNTERS_PER_KEY);
         self.ghosts.raise_to(hash, GHOST_DECAYS);
-        self.ghosts.age(1, keys as u64 / FIFO_DECAYS, SketchDecay::Decrement);
+        self.ghosts.age(1, keys as u64 / FIFO_DECAYS, SketchDecayMode::Decrement);
     }
 
     /// S3-FIFO: a key was promoted to the main part. Keys that merely overflow into it in a burst cause no aging.
-    pub(super) fn record_promotion(&mut self, keys: usize) {
-        self.counts.age(1, keys as u64 / FIFO_DECAYS, SketchDecay::Halve);
+    pub(super) fn age_counts_on_promotion(&mut self, keys: usize) {
+        self.counts.age(1, keys as u64 / FIFO_DECAYS, SketchDecayMode::Halve);
     }
 }

@@ -56,7 +56,7 @@ impl KeyEffect {
 impl AppliedKeyChanges {
     /// Records the expiry or eviction of `removed`, unless it is a lease.
     pub(super) fn record_removal(&mut self, removed: &StoredKeyValue, effect: KeyEffect, revision: Revision) {
-        if !removed.is_lease() {
+        if !removed.is_miss_lease() {
             let key = removed.to_key();
             self.events.push(KeyEvent { key, effect, operation: "".into(), revision });
         }

@@ -26,7 +26,7 @@ use super::access_stats::{EvictionAccessStats, key_hash};
 use super::event::KeyEffect;
 use super::{AppliedKeyChanges, Keyspace, accounted_bytes};
 use crate::context::SeededRng;
-use crate::entry::eviction::{EvictionDirective, EvictionOrder, EvictionPolicy, EvictionScope};
+use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionLimitsAndReads, EvictionPolicy};
 use crate::keyspace::stored::StoredKeyValue;
 
 const SAMPLE_POSITIONS: usize = 8;
@@ -55,38 +55,38 @@ struct EvictionTarget {
 impl Keyspace {
     /// Counts uses and evicts as requested by an entry that was just applied. `before`: the mutation count before that
     /// entry.
-    pub(crate) fn apply_eviction(
+    pub(crate) fn record_accesses_and_evict(
         &mut self,
-        eviction: &EvictionDirective,
+        eviction: &EvictionLimitsAndReads,
         before: Revision,
         changes: &mut AppliedKeyChanges,
     ) {
-        let EvictionDirective { policy, bytes_max, keys_max, .. } = *eviction;
-        if let Some(order) = policy.order().filter(|_| policy.tracks_usage()) {
+        let EvictionLimitsAndReads { policy, bytes_max, keys_max, .. } = *eviction;
+        if let Some(order) = policy.order().filter(|_| policy.needs_access_stats()) {
             let reads = eviction.reads.iter().copied();
             let (uses, keys) = self.access_stats_mut(None);
-            if order == EvictionOrder::S3Fifo {
+            if order == EvictionAlgorithm::S3Fifo {
                 uses.record_accesses(order, reads, keys, AGING_KEYS_MIN);
-                changes.events.iter().for_each(|event| uses.record_write(event, keys));
+                changes.events.iter().for_each(|event| uses.record_s3_fifo_write(event, keys));
             } else {
                 let written = changes.keys.iter().map(|key| key_hash(key.as_bytes()));
                 uses.record_accesses(order, reads.chain(written), keys, AGING_KEYS_MIN);
             }
         }
         self.namespaces.record_accesses(&eviction.namespace_reads, changes);
-        let over_quota: Vec<_> = self.namespaces.over_quota().collect();
+        let over_quota: Vec<_> = self.namespaces.evictable_over_quota_indexes().collect();
         for index in &over_quota {
             let namespace = &self.namespaces.settings().list()[*index];
             let goal = EvictionTarget {
                 namespace: Some(*index),
-                policy: namespace.quota_policy(),
+                policy: namespace.eviction_policy_at_quota(),
                 bytes_max: namespace.quota_bytes.expect("it is over its quota"),
                 keys_max: keys_max / u32::try_from(over_quota.len()).expect("namespaces are few"),
             };
             self.evict_to_target(&goal, before, changes);
         }
         self.evict_to_target(&EvictionTarget { namespace: None, policy, bytes_max, keys_max }, before, changes);
-        for namespace in (0..self.namespaces.activity().len()).map(Some).chain([None]) {
+        for namespace in (0..self.namespaces.eviction_states().len()).map(Some).chain([None]) {
             // There is room for these, so they join the main part.
             let (uses, keys) = self.access_stats_mut(namespace);
             uses.small_queue.remove(0..uses.small_queue.len().saturating_sub(2 * keys.div_ceil(SMALL_QUEUE_DIVISOR)));
@@ -104,14 +104,14 @@ impl Keyspace {
 
     /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
     pub(crate) fn evictable_bytes(&self, policy: EvictionPolicy) -> u64 {
-        if self.namespaces.protects_from(policy) {
+        if self.namespaces.any_exempts_keys_from_policy(policy) {
             return self.namespaces.eviction_candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
         }
         match policy.scope() {
-            EvictionScope::Nothing => 0,
-            EvictionScope::Expiring => self.expiring_bytes,
+            EvictableKeyClass::Nothing => 0,
+            EvictableKeyClass::Expiring => self.expiring_bytes,
             // If this shard has too little, the others are sure to make room.
-            EvictionScope::All => u64::MAX,
+            EvictableKeyClass::All => u64::MAX,
         }
     }
 
@@ -123,12 +123,12 @@ impl Keyspace {
 
     fn evict_to_target(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut AppliedKeyChanges) {
         let Some(order) = goal.policy.order().filter(|_| self.exceeds_target(goal)) else { return };
-        self.advance_time(self.now, goal.keys_max, changes);
+        self.advance_time_and_expire_keys(self.now, goal.keys_max, changes);
         // All evictions are one mutation, so a client that saw a key evicted never sees it on a stale replica.
         let revision = Revision(self.applied.0 + 1);
-        let evicted = if order == EvictionOrder::Ttl && !self.is_limited_by_namespaces(goal) {
+        let evicted = if order == EvictionAlgorithm::Ttl && !self.namespaces_restrict_victims(goal) {
             self.evict_next_to_expire(goal, before, changes)
-        } else if order == EvictionOrder::S3Fifo {
+        } else if order == EvictionAlgorithm::S3Fifo {
             let small = self.evict_from_small_queue(goal, before, changes);
             let rest = EvictionTarget { keys_max: goal.keys_max - small, ..*goal };
             u64::from(small) + self.evict_by_sampling(&rest, before, changes)
@@ -145,8 +145,8 @@ impl Keyspace {
         goal.bytes_max < goal.namespace.map_or(self.bytes, |it| self.namespaces.usage(it).bytes)
     }
 
-    fn is_limited_by_namespaces(&self, goal: &EvictionTarget) -> bool {
-        goal.namespace.is_some() || self.namespaces.protects_from(goal.policy)
+    fn namespaces_restrict_victims(&self, goal: &EvictionTarget) -> bool {
+        goal.namespace.is_some() || self.namespaces.any_exempts_keys_from_policy(goal.policy)
     }
 
     fn evict_key(&mut self, stored: &StoredKeyValue, changes: &mut AppliedKeyChanges) {
@@ -168,7 +168,7 @@ impl Keyspace {
             if self.bytes - bytes <= goal.bytes_max {
                 break;
             }
-            let stored = self.resolve_deadline_entry(due);
+            let stored = self.stored_key_for_deadline_entry(due);
             if stored.revision() <= before {
                 bytes += accounted_bytes(stored);
                 going.push(stored.clone());
@@ -197,7 +197,7 @@ impl Keyspace {
             let hash = key_hash(key.bytes());
             let (uses, _) = self.access_stats_mut(goal.namespace);
             if 0 < uses.estimate(hash) {
-                uses.record_promotion(keys);
+                uses.age_counts_on_promotion(keys);
             } else if let Some(stored) = self.stored.get(key.bytes()).cloned()
                 && stored.revision() <= before
                 && self.may_evict(goal, &stored)
@@ -217,7 +217,7 @@ impl Keyspace {
     /// changed its prefix since the key was queued.
     fn may_evict(&self, goal: &EvictionTarget, stored: &StoredKeyValue) -> bool {
         let settings = self.namespaces.settings();
-        let index = settings.find_by_key(stored.key()).ok();
+        let index = settings.binary_search_by_key_prefix(stored.key()).ok();
         let own = index.and_then(|index| settings.list()[index].policy).unwrap_or(goal.policy);
         (goal.namespace.is_none() || goal.namespace == index)
             && stored.is_in_scope(own.scope().min(goal.policy.scope()))
@@ -242,7 +242,7 @@ impl Keyspace {
 
     /// Returns a sample of the keys that existed `before`, best victims first.
     fn sample_victims(&self, goal: &EvictionTarget, before: Revision, rng: &mut SeededRng) -> Vec<StoredKeyValue> {
-        let (seed, is_narrowed) = (rng.next_u64(), self.is_limited_by_namespaces(goal));
+        let (seed, is_narrowed) = (rng.next_u64(), self.namespaces_restrict_victims(goal));
         let sample = self.sample_for_target(goal, rng);
         let older = sample.into_iter().filter(|stored| stored.revision() <= before);
         let mut drawn: Vec<_> = older.map(|stored| (self.eviction_rank(goal, stored, seed), stored)).collect();
@@ -259,8 +259,8 @@ impl Keyspace {
     }
 
     fn sample_for_target(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
-        if self.is_limited_by_namespaces(goal) {
-            self.sample_candidates(goal, rng)
+        if self.namespaces_restrict_victims(goal) {
+            self.sample_within_namespaces(goal, rng)
         } else {
             self.sample_by_policy(goal.policy, rng)
         }
@@ -282,7 +282,7 @@ impl Keyspace {
                     self.deadlines
                         .iter_skipping(place)
                         .take(KEYS_PER_POSITION)
-                        .map(|due| self.resolve_deadline_entry(due)),
+                        .map(|due| self.stored_key_for_deadline_entry(due)),
                 );
             }
         }
@@ -290,7 +290,7 @@ impl Keyspace {
     }
 
     /// Returns a sample of the keys that namespaces leave to choose from.
-    fn sample_candidates(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
+    fn sample_within_namespaces(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         let segments = self.namespaces.eviction_candidates(goal.policy, goal.namespace);
         let keys: usize = segments.iter().map(|it| it.usage.keys).sum();
         if keys == 0 {
@@ -316,22 +316,22 @@ impl Keyspace {
     fn eviction_rank(&self, goal: &EvictionTarget, stored: &StoredKeyValue, seed: u64) -> (bool, u64, u64) {
         let (hash, revision) = (key_hash(stored.key()), stored.revision().0);
         let (uses, keys) = match goal.namespace {
-            Some(index) => (&self.namespaces.activity()[index].access_stats, self.namespaces.usage(index).keys),
+            Some(index) => (&self.namespaces.eviction_states()[index].access_stats, self.namespaces.usage(index).keys),
             None => (&*self.access_stats, self.stored.len()),
         };
         match goal.policy.order() {
-            Some(EvictionOrder::Lfu) => {
+            Some(EvictionAlgorithm::Lfu) => {
                 let spared = self.applied.0.saturating_sub(keys as u64 / SPARED_DIVISOR);
                 (spared < revision, uses.estimate(hash).into(), u64::MAX - revision)
             }
-            Some(EvictionOrder::Lru | EvictionOrder::S3Fifo) => (false, uses.estimate(hash).into(), revision),
-            Some(EvictionOrder::Ttl) => (false, stored.deadline().map_or(u64::MAX, |it| it.0), 0),
-            Some(EvictionOrder::Random) | None => (false, SeededRng::new(seed ^ u64::from(hash)).next_u64(), 0),
+            Some(EvictionAlgorithm::Lru | EvictionAlgorithm::S3Fifo) => (false, uses.estimate(hash).into(), revision),
+            Some(EvictionAlgorithm::Ttl) => (false, stored.deadline().map_or(u64::MAX, |it| it.0), 0),
+            Some(EvictionAlgorithm::Random) | None => (false, SeededRng::new(seed ^ u64::from(hash)).next_u64(), 0),
         }
     }
 
     /// Returns what is stored under the key of an item of `deadlines`.
-    fn resolve_deadline_entry(&self, due: &StoredKeyValue) -> &StoredKeyValue {
+    fn stored_key_for_deadline_entry(&self, due: &StoredKeyValue) -> &StoredKeyValue {
         self.stored.get(due.key()).expect("what has a deadline is stored")
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
 
-use self::stored::{CollectionType, StoredCollection, StoredKeyValue, StoredString, StoredType};
+use self::stored::{CollectionDowncast, FromStoredValue, StoredCollection, StoredKeyValue, StoredString};
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
 use self::usage::KeyTotals;
 use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededRng};
@@ -201,18 +201,18 @@ impl Keyspace {
     }
 
     /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
-    pub(crate) fn condition_revision(&self, key: &Key) -> Option<Revision> {
-        self.get(key).or_else(|| self.lease(key)).map(StoredKeyValue::revision)
+    pub(crate) fn key_or_miss_lease_revision(&self, key: &Key) -> Option<Revision> {
+        self.get(key).or_else(|| self.unexpired_miss_lease(key)).map(StoredKeyValue::revision)
     }
 
     /// Returns the lease on `key`, if there is one. The key does not exist then.
-    fn lease(&self, key: &Key) -> Option<&StoredKeyValue> {
+    fn unexpired_miss_lease(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.stored.get(key.as_bytes())?;
-        (stored.is_lease() && stored.is_unexpired_at(self.now)).then_some(stored)
+        (stored.is_miss_lease() && stored.is_unexpired_at(self.now)).then_some(stored)
     }
 
     /// Returns the accounted bytes of a key and its value; 0 if it does not exist.
-    pub(crate) fn key_bytes(&self, key: &[u8]) -> u64 {
+    pub(crate) fn key_and_value_size(&self, key: &[u8]) -> u64 {
         let stored = self.stored.get(key).filter(|stored| stored.exists_at(self.now));
         stored.map_or(0, accounted_bytes)
     }
@@ -248,8 +248,8 @@ impl Keyspace {
         first.into_iter().flatten().filter_map(StoredKeyValue::deadline).min()
     }
 
-    /// Returns how many keys and fields [`Keyspace::advance_time`] would remove at most.
-    pub(crate) fn count_expired(&self, now: LogTime, count_max: u32) -> u64 {
+    /// Returns how many keys and fields [`Keyspace::advance_time_and_expire_keys`] would remove at most.
+    pub(crate) fn estimate_expiry_work(&self, now: LogTime, count_max: u32) -> u64 {
         let is_due = |due: &StoredKeyValue| !due.exists_at(now);
         let fields = if self.field_deadlines.first().is_some_and(is_due) { count_max } else { 0 };
         let keys = if self.deadlines.first().is_some_and(is_due) {
@@ -262,7 +262,7 @@ impl Keyspace {
 
     /// Advances the time, never backwards, and removes up to `count_max` expired keys, ordered by deadline and then by
     /// key, and as many expired fields.
-    pub fn advance_time(&mut self, now: LogTime, count_max: u32, changes: &mut AppliedKeyChanges) {
+    pub fn advance_time_and_expire_keys(&mut self, now: LogTime, count_max: u32, changes: &mut AppliedKeyChanges) {
         self.now = self.now.max(now);
         for _ in 0..count_max {
             match self.deadlines.first() {
@@ -293,7 +293,8 @@ impl Keyspace {
                 revision = Revision(self.applied.0 + 1);
                 self.applied = revision;
             }
-            let ended = self.update(&key, revision, |hash: &mut Hash| Ok(hash.remove_expired(now, count_max)));
+            let ended = self
+                .update_collection_in_place(&key, revision, |hash: &mut Hash| Ok(hash.remove_expired(now, count_max)));
             let (count, outcome) = ended.expect("only hashes have fields");
             count_max -= count;
             let effect = if matches!(outcome, UpdateOutcome::Empty) {
@@ -322,7 +323,7 @@ impl Keyspace {
         KeyspaceReadView {
             keyspace: self,
             now: now.max(self.now),
-            passed_deadline: Cell::new(None),
+            latest_overdue_deadline_seen: Cell::new(None),
             visited: Cell::new(0),
             context,
         }
@@ -334,13 +335,13 @@ impl Keyspace {
         self.bytes += bytes;
         self.namespaces.update_usage(stored.key(), |usage| usage + KeyTotals::for_key(&stored));
         self.collections += usize::from(stored.as_collection().is_some());
-        let due = stored.deadline().is_some().then(|| stored.deadline_entry());
+        let due = stored.deadline().is_some().then(|| stored.to_deadline_index_entry());
         let field_due =
             stored.first_field_deadline().map(|end| StoredKeyValue::field_deadline_entry(stored.key(), end));
         self.expiring_bytes += if due.is_some() { bytes } else { 0 };
         let replaced = self.stored.insert(stored);
         if let Some(replaced) = &replaced {
-            self.unindex(replaced);
+            self.drop_accounting_and_deadlines(replaced);
         }
         // Last, because the replaced value may have had the same deadline.
         if let Some(due) = due {
@@ -355,7 +356,7 @@ impl Keyspace {
     /// Removes whatever is stored under `key`, and returns it.
     fn remove(&mut self, key: &[u8]) -> Option<StoredKeyValue> {
         let removed = self.stored.remove(key)?;
-        self.unindex(&removed);
+        self.drop_accounting_and_deadlines(&removed);
         if ReleaseVersion::V0_3 <= self.release {
             self.removals.record(key, removed.revision());
         }
@@ -363,7 +364,7 @@ impl Keyspace {
     }
 
     /// Updates an existing collection in place. Returns the result and the outcome.
-    fn update<T: CollectionType, R>(
+    fn update_collection_in_place<T: CollectionDowncast, R>(
         &mut self,
         key: &Key,
         revision: Revision,
@@ -375,7 +376,7 @@ impl Keyspace {
         let StoredCollection { collection, revision: last, deadline, .. } = Arc::make_mut(collected);
         let (before, end_before) = (collection.accounted_bytes(), collection.first_field_deadline());
         let reply = update(T::from_collection_mut(collection).ok_or(WRONG_TYPE)?)?;
-        if !collection.take_changed() {
+        if !collection.take_dirty_flag() {
             return Ok((reply, UpdateOutcome::Unchanged));
         }
         *last = revision;
@@ -402,7 +403,7 @@ impl Keyspace {
     }
 
     /// Drops a removed value from the index and the totals.
-    fn unindex(&mut self, gone: &StoredKeyValue) {
+    fn drop_accounting_and_deadlines(&mut self, gone: &StoredKeyValue) {
         let bytes = accounted_bytes(gone);
         self.bytes -= bytes;
         self.namespaces.update_usage(gone.key(), |usage| usage - KeyTotals::for_key(gone));
@@ -451,7 +452,7 @@ pub struct KeyspaceWriteView<'a> {
 
 impl KeyspaceWriteView<'_> {
     /// Makes it part of a mutation that began when the shard had the revision `before`.
-    pub(crate) fn continuing_mutation(self, before: Revision) -> Self {
+    pub(crate) fn share_revision_if_advanced(self, before: Revision) -> Self {
         Self { changed: before < self.keyspace.applied, ..self }
     }
 
@@ -482,24 +483,27 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.get(key)
     }
 
-    pub(crate) fn leased_until(&self, key: &Key) -> Option<LogTime> {
-        self.keyspace.lease(key).and_then(StoredKeyValue::deadline)
+    pub(crate) fn miss_lease_deadline(&self, key: &Key) -> Option<LogTime> {
+        self.keyspace.unexpired_miss_lease(key).and_then(StoredKeyValue::deadline)
     }
 
     /// Grants a lease on a missing key, and returns its revision.
-    pub(crate) fn grant_lease(&mut self, key: &Key, deadline: LogTime) -> Revision {
+    pub(crate) fn grant_miss_lease(&mut self, key: &Key, deadline: LogTime) -> Revision {
         let revision = self.mark_changed(key);
-        self.store_and_record(key, StoredKeyValue::new_lease(key, revision, deadline));
+        self.store_and_emit_event(key, StoredKeyValue::new_miss_lease(key, revision, deadline));
         revision
     }
 
     /// Returns the key's value, which must be of this type.
-    pub(crate) fn get_typed<T: StoredType>(&self, key: &Key) -> Result<Option<&T>, Failure> {
+    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<&T>, Failure> {
         check_type(self.get(key))
     }
 
     /// Returns the first of these keys that holds anything, and fails if that is of another type.
-    pub(crate) fn first_existing<'a, T: StoredType>(&self, keys: &'a [Key]) -> Result<Option<&'a Key>, Failure> {
+    pub(crate) fn first_existing_key<'a, T: FromStoredValue>(
+        &self,
+        keys: &'a [Key],
+    ) -> Result<Option<&'a Key>, Failure> {
         for key in keys {
             if self.get_typed::<T>(key)?.is_some() {
                 return Ok(Some(key));
@@ -541,28 +545,28 @@ impl KeyspaceWriteView<'_> {
     }
 
     /// Stores a string. Returns whether the key existed.
-    pub fn put(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
+    pub fn put_and_report_if_existed(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
         let deadline = self.deadline_or_default(key, deadline);
         let revision = self.mark_changed(key);
-        self.store_and_record(key, StoredKeyValue::new(key, value, revision, deadline))
+        self.store_and_emit_event(key, StoredKeyValue::new(key, value, revision, deadline))
     }
 
     /// Stores a value of any type. An empty collection leaves no key.
     pub(crate) fn put_content(&mut self, key: &Key, content: KeyContent, deadline: Option<LogTime>) {
         match content {
-            KeyContent::Value(value) => drop(self.put(key, &value, deadline)),
+            KeyContent::Value(value) => drop(self.put_and_report_if_existed(key, &value, deadline)),
             KeyContent::Collection(collection) if collection.is_empty() => drop(self.remove(key)),
             KeyContent::Collection(collection) => {
                 let deadline = self.deadline_or_default(key, deadline);
                 let revision = self.mark_changed(key);
-                self.store_and_record(key, StoredKeyValue::from_collection(key, collection, revision, deadline));
+                self.store_and_emit_event(key, StoredKeyValue::from_collection(key, collection, revision, deadline));
             }
         }
     }
 
     /// Updates or creates a collection. It keeps its deadline, and is removed once empty. `update` may fail only before
     /// it changes anything.
-    pub(crate) fn update_collection<T: CollectionType, R>(
+    pub(crate) fn update_collection<T: CollectionDowncast, R>(
         &mut self,
         key: &Key,
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
@@ -576,8 +580,8 @@ impl KeyspaceWriteView<'_> {
             }
             return Ok(reply);
         }
-        let revision = self.revision();
-        let (reply, outcome) = self.keyspace.update(key, revision, update)?;
+        let revision = self.revision_for_this_write();
+        let (reply, outcome) = self.keyspace.update_collection_in_place(key, revision, update)?;
         match outcome {
             UpdateOutcome::Unchanged => {}
             UpdateOutcome::Changed => {
@@ -597,7 +601,7 @@ impl KeyspaceWriteView<'_> {
     pub fn remove(&mut self, key: &Key) -> bool {
         let stored = self.keyspace.stored.get(key.as_bytes());
         let Some(stored) = stored.filter(|it| it.is_unexpired_at(self.now())) else { return false };
-        let existed = !stored.is_lease();
+        let existed = !stored.is_miss_lease();
         self.mark_changed(key);
         let removed = self.keyspace.remove(key.as_bytes());
         self.changes.defer_free_if_large(removed);
@@ -607,8 +611,8 @@ impl KeyspaceWriteView<'_> {
         existed
     }
 
-    fn store_and_record(&mut self, key: &Key, stored: StoredKeyValue) -> bool {
-        let (is_lease, deadline) = (stored.is_lease(), stored.deadline());
+    fn store_and_emit_event(&mut self, key: &Key, stored: StoredKeyValue) -> bool {
+        let (is_lease, deadline) = (stored.is_miss_lease(), stored.deadline());
         let replaced = self.keyspace.store(stored);
         let existed = replaced.as_ref().is_some_and(|it| it.exists_at(self.now()));
         // It may have expired and not been removed yet.
@@ -629,20 +633,20 @@ impl KeyspaceWriteView<'_> {
         self.changes.events.push(KeyEvent { key: key.clone(), effect, operation, revision });
     }
 
-    fn revision(&self) -> Revision {
+    fn revision_for_this_write(&self) -> Revision {
         Revision(self.keyspace.applied.0 + u64::from(!self.changed))
     }
 
     /// Notes that a key changes, and returns the revision that this gives it.
     fn mark_changed(&mut self, key: &Key) -> Revision {
-        self.keyspace.applied = self.revision();
+        self.keyspace.applied = self.revision_for_this_write();
         self.changed = true;
         self.changes.keys.push(key.clone());
         self.keyspace.applied
     }
 }
 
-fn check_type<T: StoredType>(stored: Option<&StoredKeyValue>) -> Result<Option<&T>, Failure> {
+fn check_type<T: FromStoredValue>(stored: Option<&StoredKeyValue>) -> Result<Option<&T>, Failure> {
     stored.map(|stored| T::from_stored(stored).ok_or(WRONG_TYPE)).transpose()
 }
 
@@ -650,7 +654,7 @@ fn check_type<T: StoredType>(stored: Option<&StoredKeyValue>) -> Result<Option<&
 pub struct KeyspaceReadView<'a> {
     keyspace: &'a Keyspace,
     now: LogTime,
-    passed_deadline: Cell<Option<LogTime>>,
+    latest_overdue_deadline_seen: Cell<Option<LogTime>>,
     visited: Cell<usize>,
     context: CommandLimitsAndSeed,
 }
@@ -663,23 +667,23 @@ impl KeyspaceReadView<'_> {
     pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.keyspace.get(key)?;
         if let Some(end) = stored.effective_deadline() {
-            self.is_live(end);
+            self.check_live_noting_if_overdue(end);
         }
         Some(stored)
     }
 
     /// Whether something with this deadline still exists. If only the leader's time has passed it, the result is
-    /// invalid: see [`KeyspaceReadView::passed_deadline`].
-    pub(crate) fn is_live(&self, end: LogTime) -> bool {
+    /// invalid: see [`KeyspaceReadView::latest_overdue_deadline_seen`].
+    pub(crate) fn check_live_noting_if_overdue(&self, end: LogTime) -> bool {
         let is_there = self.keyspace.now < end;
         if is_there && end <= self.now {
-            self.passed_deadline.set(self.passed_deadline.get().max(Some(end)));
+            self.latest_overdue_deadline_seen.set(self.latest_overdue_deadline_seen.get().max(Some(end)));
         }
         is_there
     }
 
     /// Returns the key's value, which must be of this type.
-    pub(crate) fn get_typed<T: StoredType>(&self, key: &Key) -> Result<Option<&T>, Failure> {
+    pub(crate) fn get_typed<T: FromStoredValue>(&self, key: &Key) -> Result<Option<&T>, Failure> {
         check_type(self.get(key))
     }
 
@@ -719,7 +723,7 @@ impl KeyspaceReadView<'_> {
 
     /// Returns the latest deadline encountered that has passed in the leader's time but not yet in log time. The read
     /// is then invalid: log time must advance first, or a key could be absent in one reply and present in the next.
-    pub(crate) fn passed_deadline(&self) -> Option<LogTime> {
-        self.passed_deadline.get()
+    pub(crate) fn latest_overdue_deadline_seen(&self) -> Option<LogTime> {
+        self.latest_overdue_deadline_seen.get()
     }
 }

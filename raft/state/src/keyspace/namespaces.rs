@@ -15,7 +15,7 @@ use steadfast_codec::types::{Key, LogTime};
 
 use super::access_stats::{EvictionAccessStats, key_hash};
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
-use crate::entry::eviction::{EvictionOrder, EvictionPolicy, EvictionScope};
+use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::KeyTotals;
@@ -29,7 +29,7 @@ pub struct ShardNamespaces {
     pub(super) settings: Arc<NamespaceTable>,
     segments: Vec<KeyTotals>,
     /// One for each namespace.
-    activity: Vec<NamespaceEvictionState>,
+    eviction_states: Vec<NamespaceEvictionState>,
 }
 
 /// The state of a namespace that does not follow from its keys, and so is in snapshots.
@@ -43,8 +43,8 @@ pub struct NamespaceEvictionState {
 
 /// The keys of one segment that may be evicted.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct EvictionCandidates {
-    pub(super) scope: EvictionScope,
+pub(super) struct EvictableKeyRange {
+    pub(super) scope: EvictableKeyClass,
     /// How many keys of that scope come before the segment.
     pub(super) start: usize,
     pub(super) usage: KeyTotals,
@@ -64,61 +64,63 @@ impl ShardNamespaces {
         self.segments[2 * index + 1]
     }
 
-    pub fn activity(&self) -> &[NamespaceEvictionState] {
-        &self.activity
+    pub fn eviction_states(&self) -> &[NamespaceEvictionState] {
+        &self.eviction_states
     }
 
     /// Whether any of them evicts at its quota.
-    pub fn any_evicts(&self) -> bool {
-        self.settings.list().iter().any(|it| it.quota_policy() != EvictionPolicy::NoEviction)
+    pub fn any_has_quota_eviction(&self) -> bool {
+        self.settings.list().iter().any(|it| it.eviction_policy_at_quota() != EvictionPolicy::NoEviction)
     }
 
     /// Returns the indexes of those that are over their quota and have keys to evict.
-    pub fn over_quota(&self) -> impl Iterator<Item = usize> {
-        (0..self.activity.len()).filter(|index| {
+    pub fn evictable_over_quota_indexes(&self) -> impl Iterator<Item = usize> {
+        (0..self.eviction_states.len()).filter(|index| {
             let (namespace, usage) = (&self.settings.list()[*index], self.usage(*index));
             namespace.quota_bytes.is_some_and(|quota| quota < usage.bytes)
-                && 0 < usage.in_scope(namespace.quota_policy().scope()).keys
+                && 0 < usage.in_scope(namespace.eviction_policy_at_quota().scope()).keys
         })
     }
 
     /// Returns by how many bytes they are over it in all.
     pub(crate) fn bytes_over_quota(&self) -> u64 {
         let quota = |index: usize| self.settings.list()[index].quota_bytes.unwrap_or_default();
-        self.over_quota().map(|index| self.usage(index).bytes - quota(index)).sum()
+        self.evictable_over_quota_indexes().map(|index| self.usage(index).bytes - quota(index)).sum()
     }
 
     /// Whether the namespace at `index` tracks key usage: its policy needs them, and it is half full.
-    pub fn tracks_usage(&self, index: usize) -> bool {
+    pub fn needs_access_stats_now(&self, index: usize) -> bool {
         self.settings.list().get(index).is_some_and(|it| {
-            it.quota_policy().tracks_usage() && it.quota_bytes.is_some_and(|quota| quota / 2 < self.usage(index).bytes)
+            it.eviction_policy_at_quota().needs_access_stats()
+                && it.quota_bytes.is_some_and(|quota| quota / 2 < self.usage(index).bytes)
         })
     }
 
     pub(super) fn for_key(&self, key: &[u8]) -> Option<&NamespaceConfig> {
-        self.settings.find_by_key(key).ok().map(|index| &self.settings.list()[index])
+        self.settings.binary_search_by_key_prefix(key).ok().map(|index| &self.settings.list()[index])
     }
 
     /// Changes the totals of the segment of `key`.
     pub(super) fn update_usage(&mut self, key: &[u8], change: impl FnOnce(KeyTotals) -> KeyTotals) {
         if !self.is_empty() {
-            let segment = self.settings.find_by_key(key).map_or_else(|before| 2 * before, |index| 2 * index + 1);
+            let segment =
+                self.settings.binary_search_by_key_prefix(key).map_or_else(|before| 2 * before, |index| 2 * index + 1);
             self.segments[segment] = change(self.segments[segment]);
         }
     }
 
     pub(super) fn count_eviction(&mut self, key: &[u8]) {
-        if let Ok(index) = self.settings.find_by_key(key) {
-            self.activity[index].evicted += 1;
+        if let Ok(index) = self.settings.binary_search_by_key_prefix(key) {
+            self.eviction_states[index].evicted += 1;
         }
     }
 
     pub(super) fn uses_s3_fifo(&self, index: usize) -> bool {
-        self.settings.list()[index].quota_policy().order() == Some(EvictionOrder::S3Fifo)
+        self.settings.list()[index].eviction_policy_at_quota().order() == Some(EvictionAlgorithm::S3Fifo)
     }
 
     pub(super) fn access_stats_mut(&mut self, index: usize) -> &mut EvictionAccessStats {
-        &mut self.activity[index].access_stats
+        &mut self.eviction_states[index].access_stats
     }
 
     /// Counts the reads that an entry reports, and its writes.
@@ -127,42 +129,43 @@ impl ShardNamespaces {
             return;
         }
         for event in &changes.events {
-            let index = self.settings.find_by_key(event.key.as_bytes()).ok();
-            if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.tracks_usage(*it)) {
+            let index = self.settings.binary_search_by_key_prefix(event.key.as_bytes()).ok();
+            if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it)) {
                 let keys = self.usage(index).keys;
-                self.activity[index].access_stats.record_write(event, keys);
+                self.eviction_states[index].access_stats.record_s3_fifo_write(event, keys);
             }
         }
         let reads = reads.iter().map(|(index, hash)| (usize::from(*index), *hash));
         let writes = changes.keys.iter().filter_map(|key| {
-            let index = self.settings.find_by_key(key.as_bytes()).ok().filter(|it| !self.uses_s3_fifo(*it))?;
+            let index =
+                self.settings.binary_search_by_key_prefix(key.as_bytes()).ok().filter(|it| !self.uses_s3_fifo(*it))?;
             Some((index, key_hash(key.as_bytes())))
         });
-        let mut uses: Vec<_> = reads.chain(writes).filter(|(index, _)| self.tracks_usage(*index)).collect();
+        let mut uses: Vec<_> = reads.chain(writes).filter(|(index, _)| self.needs_access_stats_now(*index)).collect();
         uses.sort_unstable();
         for group in uses.chunk_by(|a, b| a.0 == b.0) {
             let index = group[0].0;
-            let order = self.settings.list()[index].quota_policy().order().expect("it counts uses");
+            let order = self.settings.list()[index].eviction_policy_at_quota().order().expect("it counts uses");
             let (hashes, keys) = (group.iter().map(|(_, hash)| *hash), self.usage(index).keys);
-            self.activity[index].access_stats.record_accesses(order, hashes, keys, AGING_KEYS_MIN);
+            self.eviction_states[index].access_stats.record_accesses(order, hashes, keys, AGING_KEYS_MIN);
         }
     }
 
     /// Whether any of them protects keys that the cluster's `policy` would evict.
-    pub(super) fn protects_from(&self, policy: EvictionPolicy) -> bool {
+    pub(super) fn any_exempts_keys_from_policy(&self, policy: EvictionPolicy) -> bool {
         self.settings.list().iter().filter_map(|it| it.policy).any(|own| own.scope() < policy.scope())
     }
 
     /// Returns the keys that both `policy` and their namespace allow to be evicted: all, or `only` those of one
     /// namespace.
-    pub(super) fn eviction_candidates(&self, policy: EvictionPolicy, only: Option<usize>) -> Vec<EvictionCandidates> {
+    pub(super) fn eviction_candidates(&self, policy: EvictionPolicy, only: Option<usize>) -> Vec<EvictableKeyRange> {
         let (mut found, mut before) = (Vec::new(), KeyTotals::default());
         for (segment, usage) in self.segments.iter().enumerate() {
             let index = (segment % 2 == 1).then_some(segment / 2);
             if only.is_none() || only == index {
                 let own = index.and_then(|index| self.settings.list()[index].policy);
                 let scope = own.unwrap_or(policy).scope().min(policy.scope());
-                found.push(EvictionCandidates {
+                found.push(EvictableKeyRange {
                     scope,
                     start: before.in_scope(scope).keys,
                     usage: usage.in_scope(scope),
@@ -182,29 +185,29 @@ impl Keyspace {
     /// Replaces its namespaces. That takes two descents of the tree for each, however many keys they have.
     pub(crate) fn set_namespaces(&mut self, settings: Arc<NamespaceTable>) {
         let total = self.stored.root.usage();
-        let (mut segments, mut activity, mut before) = (Vec::new(), Vec::new(), KeyTotals::default());
+        let (mut segments, mut eviction_states, mut before) = (Vec::new(), Vec::new(), KeyTotals::default());
         for namespace in settings.list() {
             let prefix = namespace.prefix.as_bytes();
-            let start = self.stored.usage_below(prefix);
+            let start = self.stored.totals_of_keys_before(prefix);
             // No byte of UTF-8 is 0xff.
             let end = prefix
                 .split_last()
-                .map_or(total, |(last, rest)| self.stored.usage_below(&[rest, &[last + 1]].concat()));
+                .map_or(total, |(last, rest)| self.stored.totals_of_keys_before(&[rest, &[last + 1]].concat()));
             segments.extend([start - before, end - start]);
             before = end;
             let old = self.namespaces.settings.list().iter().position(|it| it.name == namespace.name);
-            activity.push(old.map(|index| self.namespaces.activity[index].clone()).unwrap_or_default());
+            eviction_states.push(old.map(|index| self.namespaces.eviction_states[index].clone()).unwrap_or_default());
         }
         if !segments.is_empty() {
             segments.push(total - before);
         }
-        self.namespaces = ShardNamespaces { settings, segments, activity };
+        self.namespaces = ShardNamespaces { settings, segments, eviction_states };
     }
 
     /// Restores the activity of each namespace from a snapshot.
-    pub(crate) fn set_activity(&mut self, activity: Vec<NamespaceEvictionState>) {
-        assert_eq!(activity.len(), self.namespaces.activity.len(), "one for each namespace");
-        self.namespaces.activity = activity;
+    pub(crate) fn set_namespace_eviction_states(&mut self, activity: Vec<NamespaceEvictionState>) {
+        assert_eq!(activity.len(), self.namespaces.eviction_states.len(), "one for each namespace");
+        self.namespaces.eviction_states = activity;
     }
 }
 
@@ -228,6 +231,6 @@ impl KeyspaceWriteView<'_> {
             KeyContent::Value(value) => StoredKeyValue::new(key, &value, revision, None),
             KeyContent::Collection(collection) => StoredKeyValue::from_collection(key, collection, revision, None),
         };
-        self.store_and_record(key, stored);
+        self.store_and_emit_event(key, stored);
     }
 }

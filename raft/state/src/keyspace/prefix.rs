@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::removals::RemovedKeyTable;
 use super::{Keyspace, KeyspaceWriteView};
-use crate::entry::eviction::EvictionScope;
+use crate::entry::eviction::EvictableKeyClass;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::KeyTree;
 
@@ -15,7 +15,7 @@ impl Keyspace {
         let before = self.stored.root.usage();
         self.stored.remove_range(prefix, prefix_end(prefix).as_deref());
         let removed = before - self.stored.root.usage();
-        let expiring = removed.in_scope(EvictionScope::Expiring);
+        let expiring = removed.in_scope(EvictableKeyClass::Expiring);
         self.bytes -= removed.bytes;
         self.expiring_bytes -= expiring.bytes;
         self.collections -= removed.collections;
@@ -40,7 +40,7 @@ impl KeyspaceWriteView<'_> {
     /// includes leases and keys that have just expired.
     pub(crate) fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
         self.keyspace.removals = RemovedKeyTable::with_floor(self.keyspace.applied);
-        (self.keyspace.applied, self.changed) = (self.revision(), true);
+        (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
         self.changes.is_incomplete = true;
         self.keyspace.remove_prefix(prefix)
     }

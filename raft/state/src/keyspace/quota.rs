@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::undo::Savepoint;
 use super::{AppliedKeyChanges, Keyspace};
-use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
+use crate::entry::namespace::{NamespaceViolation, QuotaOrValueSizeLimit};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::KeyTotals;
 
@@ -39,7 +39,7 @@ impl Keyspace {
     }
 
     /// Undoes the write since `checkpoint` if it exceeds a limit.
-    pub(crate) fn enforce_limits(
+    pub(crate) fn roll_back_if_over_limits(
         &mut self,
         checkpoint: Option<Savepoint>,
         changes: &mut AppliedKeyChanges,
@@ -59,7 +59,7 @@ impl Keyspace {
         };
         let mut deltas = BTreeMap::<usize, NamespaceDelta>::new();
         for (key, before) in &checkpoint.undo.stored {
-            let Ok(index) = settings.find_by_key(key) else { continue };
+            let Ok(index) = settings.binary_search_by_key_prefix(key) else { continue };
             let [before, after] =
                 [before.as_ref(), self.stored.get(key)].map(|stored| stored.filter(|it| it.exists_at(self.now)));
             if before.map(StoredKeyValue::revision) == after.map(StoredKeyValue::revision) {
@@ -68,7 +68,7 @@ impl Keyspace {
             if let Some(bytes_max) = settings.list()[index].value_bytes_max
                 && bytes_max.max(value_bytes(before)) < value_bytes(after)
             {
-                return Some(violation(index, NamespaceLimit::ValueSize, bytes_max));
+                return Some(violation(index, QuotaOrValueSizeLimit::ValueSize, bytes_max));
             }
             let delta = deltas.entry(index).or_default();
             delta.removed = delta.removed + before.map(KeyTotals::for_key).unwrap_or_default();
@@ -77,11 +77,11 @@ impl Keyspace {
         deltas.into_iter().find_map(|(index, NamespaceDelta { removed, written })| {
             let (namespace, usage) = (&settings.list()[index], self.namespaces.usage(index));
             let quota = namespace.quota_bytes?;
-            let scope = namespace.quota_policy().scope();
+            let scope = namespace.eviction_policy_at_quota().scope();
             let pinned = |usage: KeyTotals| usage.bytes - usage.in_scope(scope).bytes;
             let grows = removed.bytes < written.bytes || pinned(removed) < pinned(written);
             let exceeds = grows && quota < pinned(usage - written) + written.bytes;
-            exceeds.then(|| violation(index, NamespaceLimit::Quota, quota))
+            exceeds.then(|| violation(index, QuotaOrValueSizeLimit::Quota, quota))
         })
     }
 }

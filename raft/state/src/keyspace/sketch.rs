@@ -15,7 +15,7 @@ pub(crate) const COUNT_MAX: u8 = 15;
 pub type SketchPage = [u8; PAGE_BYTES];
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum SketchDecay {
+pub(super) enum SketchDecayMode {
     Halve,
     Decrement,
 }
@@ -77,7 +77,7 @@ impl FrequencySketch {
     }
 
     /// Advances time, so that every count decays once in `period` ticks.
-    pub(super) fn age(&mut self, ticks: u64, period: u64, decay: SketchDecay) {
+    pub(super) fn age(&mut self, ticks: u64, period: u64, decay: SketchDecayMode) {
         let pages = self.pages.len() as u64;
         let Some(each) = period.checked_div(pages).map(|each| each.max(1)) else { return };
         self.ticks += ticks;
@@ -86,12 +86,14 @@ impl FrequencySketch {
         (0..due).for_each(|_| self.age_page(decay));
     }
 
-    fn age_page(&mut self, decay: SketchDecay) {
+    fn age_page(&mut self, decay: SketchDecayMode) {
         let pages = Arc::make_mut(&mut self.pages);
         for pair in Arc::make_mut(&mut pages[self.next as usize]) {
             *pair = match decay {
-                SketchDecay::Halve => *pair >> 1 & 0x77,
-                SketchDecay::Decrement => (*pair & COUNT_MAX).saturating_sub(1) | (*pair >> 4).saturating_sub(1) << 4,
+                SketchDecayMode::Halve => *pair >> 1 & 0x77,
+                SketchDecayMode::Decrement => {
+                    (*pair & COUNT_MAX).saturating_sub(1) | (*pair >> 4).saturating_sub(1) << 4
+                }
             };
         }
         self.next = (self.next + 1) % u32::try_from(pages.len()).expect("a hash has fewer places");

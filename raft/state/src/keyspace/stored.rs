@@ -50,15 +50,15 @@ impl StoredCollection {
     }
 }
 
-pub(crate) trait StoredType {
+pub(crate) trait FromStoredValue {
     fn from_stored(stored: &StoredKeyValue) -> Option<&Self>;
 }
 
-pub(crate) trait CollectionType: StoredType + Default + Into<Collection> {
+pub(crate) trait CollectionDowncast: FromStoredValue + Default + Into<Collection> {
     fn from_collection_mut(collection: &mut Collection) -> Option<&mut Self>;
 }
 
-impl StoredType for StoredString {
+impl FromStoredValue for StoredString {
     fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
         match stored {
             StoredKeyValue::String(plain) => Some(plain),
@@ -69,14 +69,14 @@ impl StoredType for StoredString {
 
 macro_rules! collections {
     ($($name:ident)*) => {$(
-        impl StoredType for $name {
+        impl FromStoredValue for $name {
             fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
                 let collection = stored.as_collection()?;
                 if let Collection::$name(it) = collection { Some(it) } else { None }
             }
         }
 
-        impl CollectionType for $name {
+        impl CollectionDowncast for $name {
             fn from_collection_mut(collection: &mut Collection) -> Option<&mut Self> {
                 if let Collection::$name(it) = collection { Some(it) } else { None }
             }
@@ -105,23 +105,23 @@ impl StoredKeyValue {
         deadline: Option<LogTime>,
     ) -> Self {
         // Track changes from here on, also for a collection loaded from a snapshot.
-        collection.take_changed();
+        collection.take_dirty_flag();
         let key = key.as_bytes().into();
         Self::Collection(Arc::new(StoredCollection { key, revision, deadline, collection }))
     }
 
     /// Returns a lease on a key that does not exist: a collection without items, which no key holds.
-    pub(crate) fn new_lease(key: &Key, revision: Revision, deadline: LogTime) -> Self {
+    pub(crate) fn new_miss_lease(key: &Key, revision: Revision, deadline: LogTime) -> Self {
         Self::from_collection(key, List::default().into(), revision, Some(deadline))
     }
 
-    pub fn is_lease(&self) -> bool {
+    pub fn is_miss_lease(&self) -> bool {
         self.as_collection().is_some_and(Collection::is_empty)
     }
 
     /// Returns its placeholder in the deadline index. The collection itself would then have two owners, and be
     /// copied on each change.
-    pub(crate) fn deadline_entry(&self) -> Self {
+    pub(crate) fn to_deadline_index_entry(&self) -> Self {
         match self {
             Self::String(_) => self.clone(),
             Self::Collection(it) => Self::String(StoredString::new(&it.key, &[], Revision::default(), it.deadline)),
@@ -203,7 +203,7 @@ impl StoredKeyValue {
     }
 
     pub fn exists_at(&self, now: LogTime) -> bool {
-        self.is_unexpired_at(now) && !self.is_lease()
+        self.is_unexpired_at(now) && !self.is_miss_lease()
     }
 
     pub(crate) fn is_unexpired_at(&self, now: LogTime) -> bool {

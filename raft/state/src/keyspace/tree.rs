@@ -36,7 +36,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::stored::StoredKeyValue;
 use super::usage::KeyTotals;
-use crate::entry::eviction::EvictionScope;
+use crate::entry::eviction::EvictableKeyClass;
 
 /// Most members of a node. Wider nodes take less memory and more time to copy.
 pub(crate) const FANOUT: usize = 64;
@@ -170,7 +170,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Returns the totals of all that is below `place`.
-    pub(crate) fn usage_below(&self, place: &[u8]) -> KeyTotals {
+    pub(crate) fn totals_of_keys_before(&self, place: &[u8]) -> KeyTotals {
         let (mut usage, mut node) = (KeyTotals::default(), &self.root);
         loop {
             match &**node {
@@ -250,11 +250,11 @@ impl<O: TreeOrder> KeyTree<O> {
     /// Returns all but the first `skipped`, ascending. Unlike [`KeyTree::pick_random`] it depends on what is stored
     /// alone, not on the tree's history.
     pub(crate) fn iter_skipping(&self, skipped: usize) -> KeyTreeIter<'_> {
-        self.iter_from_nth(EvictionScope::All, skipped)
+        self.iter_from_nth(EvictableKeyClass::All, skipped)
     }
 
     /// Iterates over all items, starting at the one with index `skipped` among those in `scope`.
-    pub(crate) fn iter_from_nth(&self, scope: EvictionScope, mut skipped: usize) -> KeyTreeIter<'_> {
+    pub(crate) fn iter_from_nth(&self, scope: EvictableKeyClass, mut skipped: usize) -> KeyTreeIter<'_> {
         let (mut path, mut node) = (Vec::new(), &self.root);
         loop {
             match &**node {
@@ -268,7 +268,7 @@ impl<O: TreeOrder> KeyTree<O> {
                     node = &children[at].node;
                 }
                 KeyTreeNode::Leaf(KeyTreeLeaf { items, .. }) => {
-                    if scope != EvictionScope::All {
+                    if scope != EvictableKeyClass::All {
                         let mut in_scope = (0..items.len()).filter(|at| items[*at].is_in_scope(scope));
                         skipped = in_scope.nth(skipped).unwrap_or(items.len());
                     }
@@ -364,9 +364,9 @@ impl KeyTreeNode {
                 let (replaced, Some(new)) = below else { return below };
                 child.usage = child.usage - new.usage;
                 let mut upper = insert_or_split(children, at + 1, new);
-                update_prefixes(children);
+                recompute_separator_prefixes(children);
                 if let Some(upper) = &mut upper {
-                    update_prefixes(upper);
+                    recompute_separator_prefixes(upper);
                 }
                 let from = |upper: &Vec<KeyTreeChild>| Arc::clone(&upper[0].from);
                 (replaced, upper.map(|upper| KeyTreeChild::new(from(&upper), Self::Branch(upper))))
@@ -423,7 +423,7 @@ impl KeyTreeNode {
                 // It is no longer the first, so it needs its lower bound.
                 (more[0].skip, more[0].head, more[0].from) = (0, sort_key_prefix(&from), from);
                 children.extend(more);
-                update_prefixes(children);
+                recompute_separator_prefixes(children);
             }
             (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
                 unreachable!("neighbours are equally deep")
@@ -516,7 +516,7 @@ fn child_index(children: &[KeyTreeChild], place: &[u8]) -> usize {
 }
 
 /// Restores invariant 6 after a branch got children.
-fn update_prefixes(children: &mut [KeyTreeChild]) {
+fn recompute_separator_prefixes(children: &mut [KeyTreeChild]) {
     let Some(children) = children.get_mut(1..).filter(|it| !it.is_empty()) else { return };
     let (low, high) = (&children[0].from, &children[children.len() - 1].from);
     // Short keys fit into their heads whole, and a prefix costs each lookup a dereference.

@@ -5,7 +5,7 @@ use std::ops::{Add, Sub};
 
 use super::accounted_bytes;
 use super::stored::StoredKeyValue;
-use crate::entry::eviction::EvictionScope;
+use crate::entry::eviction::EvictableKeyClass;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyTotals {
@@ -34,19 +34,19 @@ impl KeyTotals {
         }
     }
 
-    pub fn in_scope(self, scope: EvictionScope) -> Self {
+    pub fn in_scope(self, scope: EvictableKeyClass) -> Self {
         match scope {
-            EvictionScope::Nothing => Self::default(),
-            EvictionScope::Expiring => Self { keys: self.expiring_keys, bytes: self.expiring_bytes, ..self },
-            EvictionScope::All => self,
+            EvictableKeyClass::Nothing => Self::default(),
+            EvictableKeyClass::Expiring => Self { keys: self.expiring_keys, bytes: self.expiring_bytes, ..self },
+            EvictableKeyClass::All => self,
         }
     }
 }
 
 impl StoredKeyValue {
     /// Whether a policy of this scope may evict it.
-    pub fn is_in_scope(&self, scope: EvictionScope) -> bool {
-        scope == EvictionScope::All || scope == EvictionScope::Expiring && self.deadline().is_some()
+    pub fn is_in_scope(&self, scope: EvictableKeyClass) -> bool {
+        scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && self.deadline().is_some()
     }
 }
 

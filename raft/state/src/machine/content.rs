@@ -12,7 +12,7 @@
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
 //!   value     of a string its bytes; of a collection items u64 | item ...
 //!
-//!   slots, option, key: as in entries; type: see [`ValueEncoding`]; item: see [`Collection::put_item`]
+//!   slots, option, key: as in entries; type: see [`ValueTypeAndFieldTtlFlag`]; item: see [`Collection::encode_item`]
 //!   meta: the cluster's map
 //! ```
 //!
@@ -46,7 +46,7 @@ use crate::keyspace::removals::RemovedKeyTable;
 use crate::keyspace::sketch::{FrequencySketch, SketchPage};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{Keyspace, tree};
-use crate::values::collection::{Collection, ValueEncoding, ValueType};
+use crate::values::collection::{Collection, ValueType, ValueTypeAndFieldTtlFlag};
 use crate::values::sequence;
 
 const CONTENT_VERSION: u8 = 8;
@@ -70,7 +70,8 @@ impl ShardStateMachine {
         let is_first = self.meta.release() == ReleaseVersion::FIRST && !self.keyspace.has_collections();
         let access_stats = self.keyspace.access_stats();
         let settings = [self.meta.users().version, self.meta.libraries().version, self.meta.namespaces().version];
-        let all_uses = [access_stats].into_iter().chain(self.namespaces().activity().iter().map(|it| &it.access_stats));
+        let all_uses =
+            [access_stats].into_iter().chain(self.namespaces().eviction_states().iter().map(|it| &it.access_stats));
         let version = if ReleaseVersion::V0_3 <= self.keyspace.release() {
             CONTENT_VERSION
         } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {
@@ -89,11 +90,11 @@ impl ShardStateMachine {
         self.meta.put(&mut buffer, version);
         self.key_count().put(&mut buffer);
         if CONTENT_VERSION_EVICTING <= version {
-            put_access_stats(&mut buffer, access_stats, version);
+            encode_access_stats_header(&mut buffer, access_stats, version);
         }
-        for NamespaceEvictionState { evicted, access_stats } in self.namespaces().activity() {
+        for NamespaceEvictionState { evicted, access_stats } in self.namespaces().eviction_states() {
             evicted.put(&mut buffer);
-            put_access_stats(&mut buffer, access_stats, version);
+            encode_access_stats_header(&mut buffer, access_stats, version);
         }
         if CONTENT_VERSION_QUEUES < version {
             (self.keyspace.release(), self.keyspace.removals()).put(&mut buffer);
@@ -145,7 +146,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
         while self.buffer.len() < CHUNK_BYTES {
             if let Some((collection, items)) = &mut self.items {
                 match items.next() {
-                    Some(item) => collection.put_item(&mut self.buffer, item),
+                    Some(item) => collection.encode_item(&mut self.buffer, item),
                     None => self.items = None,
                 }
                 continue;
@@ -162,7 +163,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             self.buffer.put_bytes16(stored.key());
             if CONTENT_VERSION_TYPED <= self.version {
                 let form = stored.as_collection().map(Collection::encoding);
-                form.unwrap_or(ValueEncoding::without_field_ttls(ValueType::String)).put(&mut self.buffer);
+                form.unwrap_or(ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             match stored {
                 StoredKeyValue::String(plain) => self.buffer.put_bytes32(plain.value_bytes()),
@@ -192,19 +193,19 @@ pub struct SnapshotStateLoader {
     /// How many keys are still to come. `None` before the header.
     keys_left: Option<u64>,
     /// The key usage data read so far, and what remains.
-    uses: (EvictionAccessStats, AccessStatsRemaining),
+    uses: (EvictionAccessStats, AccessStatsLeftToLoad),
     /// The same for each namespace.
-    activity: Vec<(NamespaceEvictionState, AccessStatsRemaining)>,
+    activity: Vec<(NamespaceEvictionState, AccessStatsLeftToLoad)>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct AccessStatsRemaining {
+struct AccessStatsLeftToLoad {
     count_pages: u32,
     ghost_pages: u32,
     queued_keys: u64,
 }
 
-impl AccessStatsRemaining {
+impl AccessStatsLeftToLoad {
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -225,7 +226,7 @@ impl AccessStatsRemaining {
 #[derive(Debug)]
 struct PartialCollection {
     head: SnapshotKeyHeader,
-    form: ValueEncoding,
+    form: ValueTypeAndFieldTtlFlag,
     collection: Collection,
     left: u64,
 }
@@ -277,7 +278,7 @@ impl SnapshotStateLoader {
             {
                 let mut state = self.state;
                 state.keyspace.set_access_stats(uses);
-                state.keyspace.set_activity(self.activity.into_iter().map(|(it, _)| it).collect());
+                state.keyspace.set_namespace_eviction_states(self.activity.into_iter().map(|(it, _)| it).collect());
                 Ok(state)
             }
             _ => Err(DecodeError::Truncated.into()),
@@ -289,20 +290,21 @@ impl SnapshotStateLoader {
         let mut input = &self.buffer[..];
         match (&mut self.partial, self.keys_left) {
             (Some(PartialCollection { form, collection, left, .. }), _) => {
-                if !collection.get_item(*form, &mut input)? {
+                if !collection.decode_item_and_check_order(*form, &mut input)? {
                     return Err(StateLoadError::OutOfOrder);
                 }
                 *left -= 1;
             }
             (None, None) => {
-                let (version, mut state, keys) = get_header(&mut input)?;
+                let (version, mut state, keys) = decode_snapshot_header(&mut input)?;
                 if CONTENT_VERSION_EVICTING <= version {
-                    self.uses = get_access_stats(&mut input, version)?;
+                    self.uses = decode_access_stats_header(&mut input, version)?;
                 }
                 let namespaces = state.meta.namespaces().list().iter();
-                self.activity = namespaces.map(|_| get_activity(&mut input, version)).collect::<Result<_, _>>()?;
+                self.activity =
+                    namespaces.map(|_| decode_namespace_evict_state(&mut input, version)).collect::<Result<_, _>>()?;
                 if CONTENT_VERSION_QUEUES < version {
-                    get_release_rules(&mut input, &mut state.keyspace)?;
+                    decode_release_and_removals(&mut input, &mut state.keyspace)?;
                 }
                 (self.version, self.state) = (version, state);
                 self.keys_left = Some(keys);
@@ -317,8 +319,8 @@ impl SnapshotStateLoader {
             (None, Some(left)) => {
                 let head = SnapshotKeyHeader::get(&mut input)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
-                let string = ValueEncoding::without_field_ttls(ValueType::String);
-                let form = if is_typed { ValueEncoding::get(&mut input)? } else { string };
+                let string = ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String);
+                let form = if is_typed { ValueTypeAndFieldTtlFlag::get(&mut input)? } else { string };
                 match Collection::new(form.kind) {
                     None => {
                         let value = input.read()?;
@@ -363,7 +365,7 @@ impl ShardStateMachine {
 }
 
 /// Takes the header off the front of `input`: the version, the state without its keys, and their number.
-fn get_header(input: &mut &[u8]) -> Result<(u8, ShardStateMachine, u64), DecodeError> {
+fn decode_snapshot_header(input: &mut &[u8]) -> Result<(u8, ShardStateMachine, u64), DecodeError> {
     let version = input.read()?;
     if !(CONTENT_VERSION_MAPLESS..=CONTENT_VERSION).contains(&version) {
         return Err(DecodeError::UnknownVersion { what: "a snapshot", found: version, known: CONTENT_VERSION });
@@ -383,7 +385,7 @@ fn get_header(input: &mut &[u8]) -> Result<(u8, ShardStateMachine, u64), DecodeE
 }
 
 /// Decodes the end of the header from `input`.
-fn get_release_rules(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), DecodeError> {
+fn decode_release_and_removals(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), DecodeError> {
     let (release, removals): (ReleaseVersion, RemovedKeyTable) = input.read()?;
     if !(ReleaseVersion::V0_3..=ReleaseVersion::LATEST).contains(&release) {
         return Err(DecodeError::invalid(format!("it is of release {release}: upgrade this node")));
@@ -394,42 +396,45 @@ fn get_release_rules(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), D
 }
 
 /// Appends the access stats header.
-fn put_access_stats(out: &mut BytesMut, uses: &EvictionAccessStats, version: u8) {
-    put_sketch(out, &uses.counts);
+fn encode_access_stats_header(out: &mut BytesMut, uses: &EvictionAccessStats, version: u8) {
+    encode_sketch_header(out, &uses.counts);
     if CONTENT_VERSION_SETTINGS < version {
-        put_sketch(out, &uses.ghosts);
+        encode_sketch_header(out, &uses.ghosts);
         (uses.small_queue.len() as u64).put(out);
     }
 }
 
-fn put_sketch(out: &mut BytesMut, sketch: &FrequencySketch) {
+fn encode_sketch_header(out: &mut BytesMut, sketch: &FrequencySketch) {
     sketch.aging_state().put(out);
     out.put_len32(sketch.pages().len());
 }
 
 /// Decodes a namespace's header from `input`.
-fn get_activity(input: &mut &[u8], version: u8) -> Result<(NamespaceEvictionState, AccessStatsRemaining), DecodeError> {
+fn decode_namespace_evict_state(
+    input: &mut &[u8],
+    version: u8,
+) -> Result<(NamespaceEvictionState, AccessStatsLeftToLoad), DecodeError> {
     let evicted = input.read()?;
-    let (access_stats, left) = get_access_stats(input, version)?;
+    let (access_stats, left) = decode_access_stats_header(input, version)?;
     Ok((NamespaceEvictionState { evicted, access_stats }, left))
 }
 
 /// Decodes the access stats header from `input`.
-fn get_access_stats(
+fn decode_access_stats_header(
     input: &mut &[u8],
     version: u8,
-) -> Result<(EvictionAccessStats, AccessStatsRemaining), DecodeError> {
-    let (mut uses, mut left) = (EvictionAccessStats::default(), AccessStatsRemaining::default());
-    (uses.counts, left.count_pages) = get_sketch(input)?;
+) -> Result<(EvictionAccessStats, AccessStatsLeftToLoad), DecodeError> {
+    let (mut uses, mut left) = (EvictionAccessStats::default(), AccessStatsLeftToLoad::default());
+    (uses.counts, left.count_pages) = decode_sketch_header(input)?;
     if CONTENT_VERSION_SETTINGS < version {
-        (uses.ghosts, left.ghost_pages) = get_sketch(input)?;
+        (uses.ghosts, left.ghost_pages) = decode_sketch_header(input)?;
         left.queued_keys = input.read()?;
     }
     Ok((uses, left))
 }
 
 /// Decodes a sketch's header from `input`, and returns its page count.
-fn get_sketch(input: &mut &[u8]) -> Result<(FrequencySketch, u32), DecodeError> {
+fn decode_sketch_header(input: &mut &[u8]) -> Result<(FrequencySketch, u32), DecodeError> {
     let (next, ticks, pages): (u32, u64, u32) = input.read()?;
     // Zero, or a power of two that a hash can address.
     let is_right = pages == 0 || pages.is_power_of_two() && pages <= 1 << 19;

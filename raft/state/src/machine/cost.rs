@@ -4,9 +4,9 @@ use steadfast_codec::{Encode, limits};
 
 use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
-use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
-use crate::entry::{CommandBatchLogEntry, LogCommand};
+use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
 
 const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
@@ -16,9 +16,9 @@ const ITEM_STEPS: u64 = 2;
 const EVICTION_STEPS: u64 = 4;
 
 impl ShardStateMachine {
-    pub fn estimate_steps(&self, entry: &CommandBatchLogEntry) -> u64 {
+    pub fn estimate_steps(&self, entry: &TimestampedLogCommands) -> u64 {
         let commands: u64 = entry.commands.iter().map(|it| self.estimate_command_steps(it)).sum();
-        let expired = self.keyspace.count_expired(entry.stamp, entry.expired_max);
+        let expired = self.keyspace.estimate_expiry_work(entry.stamp, entry.expired_max);
         let evicted = entry.eviction.as_ref().map_or(0, |eviction| {
             let over_bytes = self.bytes().saturating_sub(eviction.bytes_max) + self.namespaces().bytes_over_quota();
             (over_bytes / KEY_OVERHEAD_BYTES).min(eviction.keys_max.into())
@@ -28,15 +28,15 @@ impl ShardStateMachine {
 
     pub fn estimate_command_steps(&self, command: &LogCommand) -> u64 {
         let Some(request) = command.as_write_request() else { return ITEM_STEPS };
-        let calls = request.calls().map(|call| call.steps(&self.keyspace));
+        let calls = request.calls().map(|call| call.estimated_work_steps(&self.keyspace));
         ITEM_STEPS * request.transaction_item_count() as u64 + calls.sum::<u64>()
     }
 
-    pub fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
+    pub fn measure_growth_by_dry_run(&self, command: &LogCommand) -> MemoryGrowth {
         let adds_nothing = |request: &WriteRequest| match (&request.mode, &request.commands[..]) {
-            (WriteAtomicityMode::Single, [KeyCommand::Delete(_)]) => true,
+            (SingleTxnOrBatchMode::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
-            (WriteAtomicityMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
+            (SingleTxnOrBatchMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
             _ => false,
         };
         if command.as_write_request().is_none_or(adds_nothing) {
@@ -45,7 +45,7 @@ impl ShardStateMachine {
         let (mut after, mut changes) = (self.clone(), AppliedKeyChanges::default());
         after.apply_command(command, &mut changes);
         let largest = |state: &Self| {
-            let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));
+            let keys = changes.keys.iter().map(|key| state.keyspace.key_and_value_size(key.as_bytes()));
             keys.max().unwrap_or(0)
         };
         let (before, now) = (largest(self), largest(&after));
@@ -64,8 +64,8 @@ impl ShardStateMachine {
     }
 
     /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
-    /// [`ShardStateMachine::estimate_growth`].
-    pub fn key_bytes_max(&self, command: &LogCommand) -> u64 {
+    /// [`ShardStateMachine::measure_growth_by_dry_run`].
+    pub fn largest_value_bound_after(&self, command: &LogCommand) -> u64 {
         let Some(batch) = command.as_write_request().filter(|it| it.batch_options().is_some()) else {
             return Self::growth_max(command);
         };
@@ -84,7 +84,7 @@ impl ShardStateMachine {
 
 /// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data.
 fn stored_bytes_max(request: &WriteRequest) -> u64 {
-    if request.calls().any(RedisCall::may_amplify_writes) {
+    if request.calls().any(RedisOpcodeAndArgs::copies_stored_data) {
         return u64::MAX;
     }
     let args = request.calls().map(|call| call.args.len() as u64).sum::<u64>();

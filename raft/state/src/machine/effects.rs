@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
-//! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptReply::merge_into`] verifies
+//! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptResultAndRevision::substitute_result_in`] verifies
 //! it.
 
 use steadfast_codec::limits;
@@ -19,35 +19,35 @@ use steadfast_codec::types::{Revision, Slot};
 use super::ShardStateMachine;
 use crate::commands::check_reply_size;
 use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
-use crate::entry::call::{CallReply, RedisCall};
+use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use crate::entry::eviction::EVICTION_BYTES;
-use crate::entry::reply::{CommandReply, CommandResult, KeyCommandResult, WriteResult};
+use crate::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
-use crate::entry::{CommandBatchLogEntry, LogCommand, codec};
+use crate::entry::{LogCommand, TimestampedLogCommands, codec};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::AppliedKeyChanges;
 use crate::limit;
 
 #[derive(Debug)]
-pub struct ScriptEffects {
+pub struct EntryWithScriptsResolved {
     /// The entry as it goes into the log.
-    pub entry: CommandBatchLogEntry,
+    pub entry: TimestampedLogCommands,
     /// For each command that had scripts, the reply to its client.
-    pub script_replies: Vec<Option<ScriptReply>>,
+    pub script_replies: Vec<Option<ScriptResultAndRevision>>,
     /// The trailing commands that did not fit in the entry. The first always fits.
     pub overflow: Vec<LogCommand>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScriptReply {
-    result: CommandResult,
+pub struct ScriptResultAndRevision {
+    result: LogCommandResult,
     applied: Revision,
 }
 
-impl ScriptReply {
-    pub fn call_replies(&self) -> impl Iterator<Item = &CallReply> {
-        let result = if let CommandResult::Write(result) = &self.result { Some(result) } else { None };
-        result.into_iter().flat_map(WriteResult::outputs)
+impl ScriptResultAndRevision {
+    pub fn call_replies(&self) -> impl Iterator<Item = &RedisReply> {
+        let result = if let LogCommandResult::Write(result) = &self.result { Some(result) } else { None };
+        result.into_iter().flat_map(WriteResult::call_replies)
     }
 
     /// Merges the script's result into the state's reply.
@@ -55,9 +55,9 @@ impl ScriptReply {
     /// # Panics
     ///
     /// If the entry was applied to another state than the scripts ran on.
-    pub fn merge_into(self, reply: &CommandReply) -> CommandReply {
+    pub fn substitute_result_in(self, reply: &LogCommandReply) -> LogCommandReply {
         assert_eq!(reply.applied, self.applied, "a script ran on another state than its entry met");
-        CommandReply { result: self.result, ..*reply }
+        LogCommandReply { result: self.result, ..*reply }
     }
 }
 
@@ -70,10 +70,14 @@ impl LogCommand {
 
 impl ShardStateMachine {
     /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes.
-    pub fn run_scripts(&mut self, entry: CommandBatchLogEntry, run: &mut ScriptRunnerFn<'_>) -> ScriptEffects {
-        let CommandBatchLogEntry { stamp, expired_max, eviction, commands } = entry;
+    pub fn expand_scripts_into_writes(
+        &mut self,
+        entry: TimestampedLogCommands,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> EntryWithScriptsResolved {
+        let TimestampedLogCommands { stamp, expired_max, eviction, commands } = entry;
         let mut changes = AppliedKeyChanges::default();
-        self.keyspace.advance_time(stamp, expired_max, &mut changes);
+        self.keyspace.advance_time_and_expire_keys(stamp, expired_max, &mut changes);
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
@@ -85,18 +89,18 @@ impl ShardStateMachine {
                 && batch.has_scripts()
             {
                 scripts -= 1;
-                let (calls, result) = self.stage_batch(batch, options, run);
+                let (calls, result) = self.run_script_batch_into_writes(batch, options, run);
                 instead = Some(calls);
-                reply = Some(ScriptReply { result, applied: self.revision() });
+                reply = Some(ScriptResultAndRevision { result, applied: self.revision() });
             } else if 0 < scripts {
                 // Later commands see its effects.
                 self.apply_command(&command, &mut changes);
             }
-            bytes += codec::command_bytes(instead.as_ref().unwrap_or(&command));
+            bytes += codec::command_encoded_len(instead.as_ref().unwrap_or(&command));
             if limits::ENTRY_BYTES_MAX < bytes && !done.is_empty() {
                 let overflow = [command].into_iter().chain(commands).collect();
-                return ScriptEffects {
-                    entry: CommandBatchLogEntry { stamp, expired_max, eviction, commands: done },
+                return EntryWithScriptsResolved {
+                    entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
                     script_replies,
                     overflow,
                 };
@@ -104,21 +108,21 @@ impl ShardStateMachine {
             done.push(instead.unwrap_or(command));
             script_replies.push(reply);
         }
-        ScriptEffects {
-            entry: CommandBatchLogEntry { stamp, expired_max, eviction, commands: done },
+        EntryWithScriptsResolved {
+            entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
             script_replies,
             overflow: Vec::new(),
         }
     }
 
     /// Runs a batch that contains scripts. Returns an equivalent command without scripts.
-    fn stage_batch(
+    fn run_script_batch_into_writes(
         &mut self,
         batch: &WriteRequest,
         options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (LogCommand, CommandResult) {
-        let instead = |calls: Vec<RedisCall>| {
+    ) -> (LogCommand, LogCommandResult) {
+        let instead = |calls: Vec<RedisOpcodeAndArgs>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
             let BatchExecutionContext { release, visits_max, seed, .. } = *options;
             let options = BatchExecutionContext { release, output_bytes_max, visits_max, seed, ..Default::default() };
@@ -126,18 +130,18 @@ impl ShardStateMachine {
         };
         self.keyspace.upgrade_release(options.release);
         if !self.owns_keys(batch.keys()) {
-            return (instead(Vec::new()), CommandResult::WrongShard { epoch: self.epoch });
+            return (instead(Vec::new()), LogCommandResult::WrongShard { epoch: self.epoch });
         }
         if !batch.conditions_hold(&self.keyspace) {
             let refused = WriteResult::ConditionFailed { current: None };
-            return (instead(Vec::new()), CommandResult::Write(refused));
+            return (instead(Vec::new()), LogCommandResult::Write(refused));
         }
         let mut stage = ScriptScratchKeyspace::new(std::mem::take(&mut self.keyspace), options);
         let mut outputs = Vec::with_capacity(batch.commands.len());
         let whole = stage.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
             for (at, call) in batch.calls().enumerate() {
-                let output = match options.script_time.trial_failure_at(at) {
+                let output = match options.script_time.trial_run_failure_of_call(at) {
                     Some(why) => why.clone().into(),
                     None => {
                         stage.run_atomically(|stage| check_reply_size(self.run_staged_call(call, stage, run)?, room))
@@ -152,27 +156,27 @@ impl ShardStateMachine {
                 room = room.saturating_sub(output.approx_bytes());
                 outputs.push(output);
             }
-            Ok(CallReply::Done)
+            Ok(RedisReply::Done)
         });
-        let outputs = if whole == CallReply::Done { outputs } else { vec![whole] };
-        let (keyspace, calls) = stage.finish();
+        let outputs = if whole == RedisReply::Done { outputs } else { vec![whole] };
+        let (keyspace, calls) = stage.into_keyspace_and_writes();
         self.keyspace = keyspace;
         let result = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
-        (instead(calls), CommandResult::Write(result))
+        (instead(calls), LogCommandResult::Write(result))
     }
 
     fn run_staged_call(
         &self,
-        call: &RedisCall,
+        call: &RedisOpcodeAndArgs,
         stage: &mut ScriptScratchKeyspace,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> Result<CallReply, Failure> {
+    ) -> Result<RedisReply, Failure> {
         let Some(script) = call.as_script() else { return Ok(stage.execute_and_record(call)) };
         let reply = stage.run_script(&script, self.key_scope(call), run)?;
-        Ok(stage.attach_published(reply))
+        Ok(stage.attach_published_messages(reply))
     }
 
-    fn key_scope(&self, call: &RedisCall) -> ScriptKeyScope {
+    fn key_scope(&self, call: &RedisOpcodeAndArgs) -> ScriptKeyScope {
         let all = [0, Slot::COUNT - 1].map(Slot::new);
         match (&self.slots[..], call.keys().next()) {
             ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => ScriptKeyScope::Everywhere,

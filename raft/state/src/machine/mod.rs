@@ -30,12 +30,12 @@ use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
 use self::meta::ClusterMap;
 use crate::commands::{self, ReadResultsOrExpiry};
 use crate::context::CommandLimitsAndSeed;
-use crate::entry::call::RedisCall;
+use crate::entry::call::RedisOpcodeAndArgs;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
-use crate::entry::reply::{CommandReply, CommandResult};
+use crate::entry::reply::{LogCommandReply, LogCommandResult};
 use crate::entry::request::WriteRequest;
-use crate::entry::{CommandBatchLogEntry, LogCommand};
+use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
 pub use crate::keyspace::stored::StoredKeyValue;
@@ -64,7 +64,7 @@ pub struct ShardStateMachine {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyOutcome {
     /// The replies to its commands, in order.
-    pub replies: Vec<CommandReply>,
+    pub replies: Vec<LogCommandReply>,
     pub changes: AppliedKeyChanges,
 }
 
@@ -95,14 +95,14 @@ impl ShardStateMachine {
     }
 
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
-    pub fn apply(&mut self, entry: &CommandBatchLogEntry) -> ApplyOutcome {
+    pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
         let mut changes = AppliedKeyChanges::default();
-        self.keyspace.advance_time(entry.stamp, entry.expired_max, &mut changes);
+        self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         let before = self.revision();
         let commands = entry.commands.iter();
         let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
         if let Some(eviction) = &entry.eviction {
-            self.keyspace.apply_eviction(eviction, before, &mut changes);
+            self.keyspace.record_accesses_and_evict(eviction, before, &mut changes);
         }
         ApplyOutcome { replies, changes }
     }
@@ -115,11 +115,11 @@ impl ShardStateMachine {
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
     pub fn run_reads(
         &self,
-        calls: &[RedisCall],
+        calls: &[RedisOpcodeAndArgs],
         now: LogTime,
         context: CommandLimitsAndSeed,
     ) -> Result<ReadResultsOrExpiry, NotOwner> {
-        if !self.owns_keys(calls.iter().flat_map(RedisCall::keys)) {
+        if !self.owns_keys(calls.iter().flat_map(RedisOpcodeAndArgs::keys)) {
             return Err(NotOwner { epoch: self.epoch });
         }
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
@@ -226,25 +226,25 @@ impl ShardStateMachine {
         self.next_deadline().is_some_and(|deadline| deadline <= self.now())
     }
 
-    fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> CommandReply {
+    fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> LogCommandReply {
         let result = match command {
             LogCommand::Write(request) => self.apply_write(request, changes),
             LogCommand::OwnSlots { slots, epoch } => self.assign_slots(slots, *epoch),
             LogCommand::Meta(command) => self.apply_meta_command(command),
         };
-        CommandReply { result, applied: self.revision(), log_time: self.now() }
+        LogCommandReply { result, applied: self.revision(), log_time: self.now() }
     }
 
-    fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> CommandResult {
+    fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> LogCommandResult {
         if let Some(options) = request.batch_options() {
             self.keyspace.upgrade_release(options.release);
         }
         if !self.owns_keys(request.keys()) {
-            return CommandResult::WrongShard { epoch: self.epoch };
+            return LogCommandResult::WrongShard { epoch: self.epoch };
         }
         match commands::request::execute(request, &mut self.keyspace, changes) {
-            Ok(result) => CommandResult::Write(result),
-            Err(violation) => CommandResult::OverLimit(violation.into()),
+            Ok(result) => LogCommandResult::Write(result),
+            Err(violation) => LogCommandResult::OverLimit(violation.into()),
         }
     }
 
@@ -256,15 +256,15 @@ impl ShardStateMachine {
         keys.all(|key| self.owns_slot(Slot::for_key_bytes(key)))
     }
 
-    fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: SlotMapEpoch) -> CommandResult {
+    fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: SlotMapEpoch) -> LogCommandResult {
         if self.epoch < epoch {
             self.epoch = epoch;
             self.slots = slots.into();
         }
-        CommandResult::Owned { epoch: self.epoch }
+        LogCommandResult::Owned { epoch: self.epoch }
     }
 
-    fn apply_meta_command(&mut self, command: &MetaCommand) -> CommandResult {
+    fn apply_meta_command(&mut self, command: &MetaCommand) -> LogCommandResult {
         let changed = self.meta.is_changed_by(command);
         if changed {
             let now = self.now();
@@ -273,6 +273,6 @@ impl ShardStateMachine {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));
             }
         }
-        CommandResult::Meta { version: self.meta.version(), changed }
+        LogCommandResult::Meta { version: self.meta.version(), changed }
     }
 }

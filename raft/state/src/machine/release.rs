@@ -9,7 +9,7 @@ use crate::entry::request::WriteRequest;
 
 /// A command is of a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnsupportedCommand {
+pub enum CommandTooNewError {
     /// It names that release.
     #[error("it needs release {0}, and this is {latest}: upgrade this node", latest = ReleaseVersion::LATEST)]
     Release(ReleaseVersion),
@@ -20,7 +20,7 @@ pub enum UnsupportedCommand {
 
 impl LogCommand {
     /// Checks that this build knows all of it.
-    pub fn check_supported(&self) -> Result<(), UnsupportedCommand> {
+    pub fn check_supported(&self) -> Result<(), CommandTooNewError> {
         let release = if let Self::Meta(MetaCommand::Release(release)) = self {
             *release
         } else {
@@ -28,10 +28,10 @@ impl LogCommand {
             options.map_or(ReleaseVersion::FIRST, |options| options.release)
         };
         if ReleaseVersion::LATEST < release {
-            return Err(UnsupportedCommand::Release(release));
+            return Err(CommandTooNewError::Release(release));
         }
         let mut calls = self.as_write_request().into_iter().flat_map(WriteRequest::calls);
         let unknown = calls.find(|call| CommandSpec::by_number(call.operation).is_none());
-        unknown.map_or(Ok(()), |call| Err(UnsupportedCommand::Operation(call.operation)))
+        unknown.map_or(Ok(()), |call| Err(CommandTooNewError::Operation(call.operation)))
     }
 }

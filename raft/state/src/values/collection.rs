@@ -93,12 +93,12 @@ impl ValueType {
 /// A value's stored form: its type, and whether hash fields carry expiry times. Without expiring fields, the format
 /// from before field expiry is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ValueEncoding {
+pub struct ValueTypeAndFieldTtlFlag {
     pub kind: ValueType,
     has_field_ttls: bool,
 }
 
-impl ValueEncoding {
+impl ValueTypeAndFieldTtlFlag {
     /// Returns the form of a type whose items do not expire, or are not written.
     pub fn without_field_ttls(kind: ValueType) -> Self {
         Self { kind, has_field_ttls: false }
@@ -108,13 +108,13 @@ impl ValueEncoding {
 layout!(enum ValueType as u8, "type of a value", Self::ALL);
 layout!(enum ValueOrType, "value" { 1 => Value(value), 2 => Collection(kind) });
 
-impl Encode for ValueEncoding {
+impl Encode for ValueTypeAndFieldTtlFlag {
     fn put(&self, out: &mut impl ByteSink) {
         (self.kind as u8 | if self.has_field_ttls { HAS_FIELD_TTLS } else { 0 }).put(out);
     }
 }
 
-impl Decode for ValueEncoding {
+impl Decode for ValueTypeAndFieldTtlFlag {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let tag: u8 = input.read()?;
         let kind = ValueType::from_bytes(&[tag & !HAS_FIELD_TTLS][..])?;
@@ -151,8 +151,8 @@ impl Collection {
         }
     }
 
-    pub fn encoding(&self) -> ValueEncoding {
-        ValueEncoding { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some() }
+    pub fn encoding(&self) -> ValueTypeAndFieldTtlFlag {
+        ValueTypeAndFieldTtlFlag { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some() }
     }
 
     fn as_hash(&self) -> Option<&Hash> {
@@ -169,7 +169,7 @@ impl Collection {
 
     /// Returns when its last field expires, if all of them do.
     pub(crate) fn last_field_deadline(&self) -> Option<LogTime> {
-        self.as_hash()?.last_deadline()
+        self.as_hash()?.last_deadline_if_all_expire()
     }
 
     /// Returns the most recent expiry of a field, if any has expired.
@@ -219,7 +219,7 @@ impl Collection {
     }
 
     /// Returns and clears the changed flag.
-    pub(crate) fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_dirty_flag(&mut self) -> bool {
         match self {
             Self::Hash(hash) => hash.take_changed(),
             Self::List(list) => list.take_changed(),
@@ -231,9 +231,9 @@ impl Collection {
     }
 
     /// Appends the item count and all items.
-    pub fn put(&self, out: &mut impl ByteSink) {
+    pub fn encode_into(&self, out: &mut impl ByteSink) {
         out.put_len32(self.len());
-        self.entries().iter().for_each(|entry| self.put_item(out, entry));
+        self.entries().iter().for_each(|entry| self.encode_item(out, entry));
     }
 
     /// Appends one of its items.
@@ -242,7 +242,7 @@ impl Collection {
     ///   hash  option end u64, if one of its fields has any | field | value
     ///   list  item       set  member       zset  score f64 | member       stream, filter  record
     /// ```
-    pub(crate) fn put_item(&self, out: &mut impl ByteSink, entry: SequenceItemRef<'_>) {
+    pub(crate) fn encode_item(&self, out: &mut impl ByteSink, entry: SequenceItemRef<'_>) {
         match self {
             Self::List(_) | Self::Stream(_) | Self::Bloom(_) => out.put_bytes32(entry.bytes()),
             Self::Hash(hash) => {
@@ -262,19 +262,23 @@ impl Collection {
         }
     }
 
-    /// Decodes what [`Collection::put`] appended.
-    pub fn get(form: ValueEncoding, input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+    /// Decodes what [`Collection::encode_into`] appended.
+    pub fn decode_from(form: ValueTypeAndFieldTtlFlag, input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let collection = Self::new(form.kind);
         let mut collection = collection.ok_or(DecodeError::OutOfBounds { what: "type" })?;
         for _ in 0..input.read::<u32>()? {
-            collection.get_item(form, input)?;
+            collection.decode_item_and_check_order(form, input)?;
         }
         Ok(collection)
     }
 
-    /// Takes an item off the front of `input`, as [`Collection::put_item`] appended it. Returns whether it sorts after
+    /// Takes an item off the front of `input`, as [`Collection::encode_item`] appended it. Returns whether it sorts after
     /// all existing items, as it must.
-    pub(crate) fn get_item(&mut self, form: ValueEncoding, input: &mut impl ByteSource) -> Result<bool, DecodeError> {
+    pub(crate) fn decode_item_and_check_order(
+        &mut self,
+        form: ValueTypeAndFieldTtlFlag,
+        input: &mut impl ByteSource,
+    ) -> Result<bool, DecodeError> {
         let behind = |at: usize, len: usize| at + 1 == len;
         Ok(match self {
             Self::Hash(hash) => {
@@ -304,7 +308,7 @@ impl Collection {
                 set.set(member.as_bytes(), score).is_none()
                     && behind(set.count_before(score, member.as_bytes()), set.len())
             }
-            Self::Stream(stream) => stream.load_record(Value::get(input)?.as_bytes()),
+            Self::Stream(stream) => stream.append_record_if_valid(Value::get(input)?.as_bytes()),
             Self::Bloom(filter) => filter.load_record(Value::get(input)?.as_bytes()),
         })
     }

@@ -59,7 +59,7 @@ impl Hash {
     }
 
     /// Returns the latest field deadline, if every field has one.
-    pub(crate) fn last_deadline(&self) -> Option<LogTime> {
+    pub(crate) fn last_deadline_if_all_expire(&self) -> Option<LogTime> {
         let ends = self.deadlines().filter(|ends| ends.len() == self.len())?;
         self.deadline_at_rank(ends.len() - 1)
     }

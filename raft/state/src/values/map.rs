@@ -65,7 +65,7 @@ impl FieldMap {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<SequenceItemRef<'_>> {
-        let place = entry_prefix(name, 0);
+        let place = encode_hash_and_name(name, 0);
         let (_, entry) = self.entries.search(&place);
         entry.map(|entry| entry.slice(place.len()..entry.len()))
     }
@@ -76,7 +76,7 @@ impl FieldMap {
 
     /// Sets a name's value. Returns whether the name is new.
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let mut entry = entry_prefix(name, value.len());
+        let mut entry = encode_hash_and_name(name, value.len());
         let place = entry.len();
         entry.put_slice(value);
         self.entries.upsert_sorted(&entry, place)
@@ -84,7 +84,7 @@ impl FieldMap {
 
     /// Adds a name without a value, unless it exists. Returns whether it is new.
     pub(crate) fn add(&mut self, name: &[u8]) -> bool {
-        let entry = entry_prefix(name, 0);
+        let entry = encode_hash_and_name(name, 0);
         let is_new = self.entries.search(&entry).1.is_none();
         if is_new {
             self.entries.insert_sorted(&entry);
@@ -94,7 +94,7 @@ impl FieldMap {
 
     /// Removes a name. Returns whether it existed.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let (at, entry) = self.entries.search(&entry_prefix(name, 0));
+        let (at, entry) = self.entries.search(&encode_hash_and_name(name, 0));
         let was_there = entry.is_some();
         if was_there {
             self.entries.remove(at..at + 1);
@@ -112,7 +112,7 @@ impl FieldMap {
 
     /// Returns how many come before a name, in the order of hashes.
     pub(crate) fn index_of(&self, name: &[u8]) -> usize {
-        self.entries.search(&entry_prefix(name, 0)).0
+        self.entries.search(&encode_hash_and_name(name, 0)).0
     }
 
     /// Returns the entry at this index, in the order of hashes.
@@ -159,7 +159,7 @@ fn entry_cursor(entry: SequenceItemRef<'_>) -> u64 {
 }
 
 /// Returns the prefix of a name's entry, with capacity for `more` bytes.
-fn entry_prefix(name: &[u8], more: usize) -> Vec<u8> {
+fn encode_hash_and_name(name: &[u8], more: usize) -> Vec<u8> {
     let mut place = Vec::with_capacity(HASH_BYTES + 4 + name.len() + more);
     place.put_u64(xxh3_64(name));
     put_length_prefixed(&mut place, name);

@@ -262,7 +262,8 @@ impl SequenceNode {
         let replaces = before.is_some();
         let children = match self {
             Self::Leaf(leaf) => {
-                let mut parts = leaf.with_entry(leaf.index_of(position), replaces, entry).into_iter().flatten();
+                let mut parts =
+                    leaf.insert_splitting_if_full(leaf.index_of(position), replaces, entry).into_iter().flatten();
                 *leaf = parts.next().expect("there is an entry at least");
                 let mut last = leaf.clone();
                 return parts.map(|part| SequenceChild::after_split(&mut last, part, position)).collect();
@@ -295,8 +296,8 @@ impl SequenceNode {
                 let (before, after) = (0..range.start, range.end..leaf.len());
                 let bytes = leaf.byte_range(range).len() as u64;
                 *leaf = SequenceLeaf::pack(&[
-                    SequenceLeafPiece::Range(leaf, before),
-                    SequenceLeafPiece::Range(leaf, after),
+                    SequenceLeafPackInput::Range(leaf, before),
+                    SequenceLeafPackInput::Range(leaf, after),
                 ]);
                 return bytes;
             }
@@ -333,7 +334,7 @@ impl SequenceNode {
         match self {
             Self::Leaf(leaf) => {
                 let kept = (0..leaf.len()).map(|at| leaf.item(at)).filter(|item| stays(*item));
-                let kept: Vec<_> = kept.map(|item| SequenceLeafPiece::One(item.bytes())).collect();
+                let kept: Vec<_> = kept.map(|item| SequenceLeafPackInput::One(item.bytes())).collect();
                 if kept.len() < leaf.len() {
                     *leaf = SequenceLeaf::pack(&kept);
                 }
@@ -372,8 +373,8 @@ impl SequenceNode {
         match (self, right.node) {
             (Self::Leaf(a), Self::Leaf(b)) => {
                 *a = SequenceLeaf::pack(&[
-                    SequenceLeafPiece::Range(a, 0..a.len()),
-                    SequenceLeafPiece::Range(&b, 0..b.len()),
+                    SequenceLeafPackInput::Range(a, 0..a.len()),
+                    SequenceLeafPackInput::Range(&b, 0..b.len()),
                 ]);
             }
             (Self::Branch(a), Self::Branch(b)) => {
@@ -453,7 +454,7 @@ fn merge_if_small(children: &mut Vec<SequenceChild>, at: usize) {
 }
 
 /// What a leaf is packed from.
-enum SequenceLeafPiece<'a> {
+enum SequenceLeafPackInput<'a> {
     One(&'a [u8]),
     /// Some of the entries of another leaf.
     Range(&'a SequenceLeaf, Range<usize>),
@@ -503,18 +504,18 @@ impl SequenceLeaf {
     }
 
     /// Returns its entries with one inserted or replaced: as one leaf, or as several if they are too large.
-    fn with_entry(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
+    fn insert_splitting_if_full(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
         let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + OFFSET_BYTES + entry.len());
         if is_full && !replaces && 0 < count && (at == 0 || at == count) {
             // With ascending or descending inserts, the existing leaf stays full.
-            let (this, new) = (Some(self.clone()), Some(Self::pack(&[SequenceLeafPiece::One(entry)])));
+            let (this, new) = (Some(self.clone()), Some(Self::pack(&[SequenceLeafPackInput::One(entry)])));
             return if at == 0 { [new, this, None] } else { [this, new, None] };
         }
         let (before, after) = (0..at, at + usize::from(replaces)..count);
         let all = [
-            SequenceLeafPiece::Range(self, before),
-            SequenceLeafPiece::One(entry),
-            SequenceLeafPiece::Range(self, after),
+            SequenceLeafPackInput::Range(self, before),
+            SequenceLeafPackInput::One(entry),
+            SequenceLeafPackInput::Range(self, after),
         ];
         let all = Self::pack(&all);
         let count = all.len();
@@ -528,16 +529,16 @@ impl SequenceLeaf {
             ((1..count - 1).take_while(is_lower).count() + 1, count)
         };
         let part =
-            |range: Range<usize>| (!range.is_empty()).then(|| Self::pack(&[SequenceLeafPiece::Range(&all, range)]));
+            |range: Range<usize>| (!range.is_empty()).then(|| Self::pack(&[SequenceLeafPackInput::Range(&all, range)]));
         [part(0..first), part(first..second), part(second..count)]
     }
 
-    fn pack(pieces: &[SequenceLeafPiece<'_>]) -> Self {
+    fn pack(pieces: &[SequenceLeafPackInput<'_>]) -> Self {
         let (mut count, mut bytes) = (0, 0);
         for piece in pieces {
             let (entries, len) = match piece {
-                SequenceLeafPiece::One(entry) => (1, entry.len()),
-                SequenceLeafPiece::Range(leaf, range) => (range.len(), leaf.byte_range(range.clone()).len()),
+                SequenceLeafPackInput::One(entry) => (1, entry.len()),
+                SequenceLeafPackInput::Range(leaf, range) => (range.len(), leaf.byte_range(range.clone()).len()),
             };
             (count, bytes) = (count + entries, bytes + len);
         }
@@ -552,11 +553,11 @@ impl SequenceLeaf {
         };
         for piece in pieces {
             let source = match piece {
-                SequenceLeafPiece::One(entry) => {
+                SequenceLeafPackInput::One(entry) => {
                     begin(all, end);
                     entry
                 }
-                SequenceLeafPiece::Range(leaf, range) => {
+                SequenceLeafPackInput::Range(leaf, range) => {
                     let span = leaf.byte_range(range.clone());
                     range.clone().for_each(|at| begin(all, end + leaf.entry_offset(at) - span.start));
                     &leaf.0[span]

@@ -4,17 +4,19 @@ use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{CallReply, DEPTH_MAX, RedisCall};
+use steadfast_state::entry::call::{DEPTH_MAX, RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteAtomicityMode, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::request::{
+    BatchExecutionContext, Condition, Predicate, SingleTxnOrBatchMode, WriteRequest,
+};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 
 use super::codec::check_round_trip;
 
-fn redis_call(name: &str, args: Vec<Bytes>) -> RedisCall {
+fn redis_call(name: &str, args: Vec<Bytes>) -> RedisOpcodeAndArgs {
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-    RedisCall { operation, args }
+    RedisOpcodeAndArgs { operation, args }
 }
 
 fn static_bytes(text: &'static str) -> Bytes {
@@ -42,26 +44,26 @@ fn batch_and_reply_encodings_are_stable() {
     assert!((0..bytes.len()).all(|len| LogCommand::get(&mut bytes.slice(..len)).is_err()));
 
     let outputs = vec![
-        CallReply::Nil,
-        CallReply::Done,
-        CallReply::Integer(-1),
-        CallReply::Bytes(static_bytes("v")),
-        CallReply::Status("string".into()),
-        CallReply::List(vec![CallReply::Integer(1), CallReply::Nil]),
-        CallReply::Map(vec![(CallReply::Bytes(static_bytes("a")), CallReply::Done)]),
-        CallReply::Pairs(vec![(CallReply::Bytes(static_bytes("a")), CallReply::Number("1.5".to_owned()))]),
-        CallReply::Named(vec![(CallReply::Bytes(static_bytes("a")), CallReply::List(vec![CallReply::Nil]))]),
-        CallReply::Set(vec![CallReply::Bytes(static_bytes("a"))]),
-        CallReply::Failed("no".into()),
+        RedisReply::Nil,
+        RedisReply::Done,
+        RedisReply::Integer(-1),
+        RedisReply::Bytes(static_bytes("v")),
+        RedisReply::Status("string".into()),
+        RedisReply::List(vec![RedisReply::Integer(1), RedisReply::Nil]),
+        RedisReply::Map(vec![(RedisReply::Bytes(static_bytes("a")), RedisReply::Done)]),
+        RedisReply::Pairs(vec![(RedisReply::Bytes(static_bytes("a")), RedisReply::Number("1.5".to_owned()))]),
+        RedisReply::Named(vec![(RedisReply::Bytes(static_bytes("a")), RedisReply::List(vec![RedisReply::Nil]))]),
+        RedisReply::Set(vec![RedisReply::Bytes(static_bytes("a"))]),
+        RedisReply::Failed("no".into()),
     ];
     let ran = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
     for result in [WriteResult::ConditionFailed { current: None }, ran] {
-        check_round_trip(&result, &WriteAtomicityMode::Batch(BatchExecutionContext::default()));
+        check_round_trip(&result, &SingleTxnOrBatchMode::Batch(BatchExecutionContext::default()));
     }
-    let deep = (0..=DEPTH_MAX).fold(CallReply::Nil, |inner, _| CallReply::List(vec![inner]));
+    let deep = (0..=DEPTH_MAX).fold(RedisReply::Nil, |inner, _| RedisReply::List(vec![inner]));
     let mut out = BytesMut::new();
     deep.put(&mut out);
-    assert!(CallReply::get(&mut out.freeze()).is_err(), "lists within lists are bounded");
+    assert!(RedisReply::get(&mut out.freeze()).is_err(), "lists within lists are bounded");
 }
 
 /// A node compares the upper bound with its memory first, and looks closer only past it.
@@ -73,13 +75,13 @@ fn batch_memory_growth_never_exceeds_its_estimated_bound() {
     let large = Bytes::from(vec![b'v'; limits::VALUE_BYTES_MAX]);
     let many = (0..6).flat_map(|n| [Bytes::from(format!("{{a}}{n}")), large.clone()]).collect();
     let set = redis_call("SET", vec![static_bytes("{a}from"), large.clone()]);
-    let run = |calls: Vec<RedisCall>| {
+    let run = |calls: Vec<RedisOpcodeAndArgs>| {
         let (output_bytes_max, visits_max) = (1 << 20, 1 << 20);
         let options = BatchExecutionContext { output_bytes_max, visits_max, ..Default::default() };
         LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
     };
     let commands = vec![own, run(vec![set])];
-    state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     for (calls, least) in [
         (vec![redis_call("MSET", many)], 6 << 20),
         (vec![redis_call("COPY", vec![static_bytes("{a}from"), static_bytes("{a}to")])], 1 << 20),
@@ -89,8 +91,8 @@ fn batch_memory_growth_never_exceeds_its_estimated_bound() {
         ),
     ] {
         let command = run(calls);
-        let growth = state.estimate_growth(&command);
+        let growth = state.measure_growth_by_dry_run(&command);
         assert!(least <= growth.bytes && growth.bytes <= ShardStateMachine::growth_max(&command), "{growth:?}");
-        assert!(1 << 20 < growth.key_bytes && growth.key_bytes <= state.key_bytes_max(&command));
+        assert!(1 << 20 < growth.key_bytes && growth.key_bytes <= state.largest_value_bound_after(&command));
     }
 }

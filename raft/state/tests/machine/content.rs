@@ -8,12 +8,12 @@ use steadfast_codec::types::{
     Value,
 };
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
-use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::call::RedisOpcodeAndArgs;
+use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
 use steadfast_state::keyspace::sketch::PAGE_BYTES;
 use steadfast_state::machine::ShardStateMachine;
@@ -21,8 +21,8 @@ use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
 
 use crate::codec::{slot_ranges, test_key, test_value, unhex};
 
-fn log_entry(stamp: u64, commands: Vec<LogCommand>) -> CommandBatchLogEntry {
-    CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands }
+fn log_entry(stamp: u64, commands: Vec<LogCommand>) -> TimestampedLogCommands {
+    TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands }
 }
 
 fn own_slots_command(ranges: &[(u16, u16)]) -> LogCommand {
@@ -74,7 +74,7 @@ fn small_snapshot_with(keys: &str, parts: &[&str]) -> Bytes {
 
 fn state_with_cluster_map() -> ShardStateMachine {
     let group = GroupId::first_attempt(ShardId(0));
-    let addresses = NodeAddresses { peer: "a".into(), http: "b".into() };
+    let addresses = PeerAndHttpAddresses { peer: "a".into(), http: "b".into() };
     let replicas = vec![ReplicaId::new(NodeId(1), 1)];
     let phase = GroupCreationPhase::Creating;
     let shards = vec![ShardRecord { group, phase, replicas, slots: vec![], epoch: SlotMapEpoch(1) }];
@@ -119,18 +119,18 @@ fn snapshot_v3_matches_golden_bytes() {
 #[test]
 fn snapshot_v3_with_a_cluster_map_matches_golden_bytes() {
     let mut state = state_with_cluster_map();
-    let decide = |at: u64, decision: ClusterMapDecision| {
+    let decide = |at: u64, decision: MembershipOperationStep| {
         let (at, decision) = (SlotMapEpoch(at), Box::new(decision));
         log_entry(17, vec![LogCommand::Meta(MetaCommand::Decide { at, decision })])
     };
-    let addresses = NodeAddresses { peer: "c".into(), http: String::new() };
+    let addresses = PeerAndHttpAddresses { peer: "c".into(), http: String::new() };
     let request = MembershipRequest::Add { addresses, zone: "z".into() };
-    state.apply(&decide(2, ClusterMapDecision::Begin { request, requested_by: "me".into(), history_max: 4 }));
+    state.apply(&decide(2, MembershipOperationStep::Begin { request, requested_by: "me".into(), history_max: 4 }));
     state.apply(&log_entry(17, vec![LogCommand::Meta(MetaCommand::Joined { node: NodeId(2) })]));
     let nodes = vec![NodeId(2), NodeId(1)];
-    state.apply(&decide(4, ClusterMapDecision::Place { shard: ShardId(0), nodes }));
+    state.apply(&decide(4, MembershipOperationStep::Place { shard: ShardId(0), nodes }));
     let operation = MembershipOperationId(3);
-    state.apply(&decide(5, ClusterMapDecision::End { operation, failed: Some("no".into()) }));
+    state.apply(&decide(5, MembershipOperationStep::End { operation, failed: Some("no".into()) }));
     let golden = unhex(
         "03 0000000000000011 0000000000000000 0000000000000000 0000
          0000000000000006 00000000000000000000000000000007
@@ -155,7 +155,7 @@ fn state_after(commands: &[&str]) -> ShardStateMachine {
         let mut words = command.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
         let name = words.next().expect("a name");
         let (operation, _) = CommandSpec::by_name(&name).expect("it is listed");
-        RedisCall { operation, args: words.collect() }
+        RedisOpcodeAndArgs { operation, args: words.collect() }
     };
     let calls: Vec<_> = commands.iter().map(call).collect();
     let run = LogCommand::Write(WriteRequest::batch(
@@ -233,8 +233,9 @@ fn snapshot_v5_has_access_stats() {
     let mut state = small_state();
     let reads = vec![key_hash(b"ab")];
     let policy = EvictionPolicy::AllKeysLfu;
-    let eviction = Some(EvictionDirective { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
-    state.apply(&CommandBatchLogEntry { eviction, ..log_entry(1, vec![]) });
+    let eviction =
+        Some(EvictionLimitsAndReads { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
+    state.apply(&TimestampedLogCommands { eviction, ..log_entry(1, vec![]) });
     let (release, policy, keys) = ("0000 0001", "00", "0000000000000002");
     let uses = "00000000 0000000000000001 00000001";
     let ab = "0000000000000003 00 0002 6162 00 00000003 78797a";

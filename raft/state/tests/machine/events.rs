@@ -9,7 +9,7 @@ use steadfast_state::keyspace::{AppliedKeyChanges, Keyspace};
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
 fn keys_by_name(state: &ShardStateMachine) -> BTreeMap<&[u8], Option<&StoredKeyValue>> {
-    state.keyspace().iter().filter(|it| !it.is_lease()).map(|it| (it.key(), Some(it))).collect()
+    state.keyspace().iter().filter(|it| !it.is_miss_lease()).map(|it| (it.key(), Some(it))).collect()
 }
 
 /// Checks that a copy of `before` that follows the events becomes `after`.
@@ -34,13 +34,19 @@ fn key_events_omit_rollbacks_and_report_expiry_of_overwritten_keys() {
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let value = Value::try_from(bytes::Bytes::new()).unwrap();
     let (mut keyspace, mut changes) = (Keyspace::default(), AppliedKeyChanges::default());
-    keyspace.begin_write(&mut changes, CommandLimitsAndSeed::unlogged(0)).put(&key, &value, Some(LogTime(5)));
+    keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0)).put_and_report_if_existed(
+        &key,
+        &value,
+        Some(LogTime(5)),
+    );
     let mut start = keyspace.savepoint(&changes);
     start.undo.save(&keyspace, key.as_bytes());
-    assert!(keyspace.begin_write(&mut changes, CommandLimitsAndSeed::unlogged(0)).remove(&key));
+    assert!(keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0)).remove(&key));
     keyspace.roll_back_to(start, &mut changes);
-    keyspace.advance_time(LogTime(9), 0, &mut changes);
-    keyspace.begin_write(&mut changes, CommandLimitsAndSeed::unlogged(0)).put(&key, &value, None);
+    keyspace.advance_time_and_expire_keys(LogTime(9), 0, &mut changes);
+    keyspace
+        .begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0))
+        .put_and_report_if_existed(&key, &value, None);
     let created = |new_deadline| KeyEffect::Put { created: true, new_deadline };
     let effects: Vec<_> = changes.events.iter().map(|event| event.effect).collect();
     assert_eq!(effects, [created(true), KeyEffect::Expired, created(false)]);

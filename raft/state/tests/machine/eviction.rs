@@ -6,10 +6,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionOrder, EvictionPolicy};
+use steadfast_state::entry::call::RedisOpcodeAndArgs;
+use steadfast_state::entry::eviction::{EvictionAlgorithm, EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::SnapshotStateLoader;
@@ -34,17 +34,18 @@ fn evicting_entry(
     policy: EvictionPolicy,
     reads: &[u64],
     commands: Vec<LogCommand>,
-) -> CommandBatchLogEntry {
+) -> TimestampedLogCommands {
     let reads = reads.iter().map(|number| key_hash(key_name(*number).as_bytes())).collect();
-    let eviction = EvictionDirective { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads, namespace_reads: vec![] };
-    CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 10, eviction: Some(eviction), commands }
+    let eviction =
+        EvictionLimitsAndReads { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads, namespace_reads: vec![] };
+    TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 10, eviction: Some(eviction), commands }
 }
 
 pub(super) fn initial_state() -> ShardStateMachine {
     let mut state = ShardStateMachine::default();
     let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: SlotMapEpoch(1) };
     let commands = vec![all];
-    state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     state
 }
 
@@ -154,7 +155,7 @@ fn s3_fifo_does_not_count_a_first_expire_as_an_access() {
     let mut state = initial_state();
     let mut uses_after = |name: &str, arg: &'static str| {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-        let calls = vec![RedisCall { operation, args: vec!["k".into(), arg.into()] }];
+        let calls = vec![RedisOpcodeAndArgs { operation, args: vec!["k".into(), arg.into()] }];
         let options = BatchExecutionContext { output_bytes_max: 100, visits_max: 100, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         state.apply(&evicting_entry(2, EvictionPolicy::AllKeysS3Fifo, &[], vec![LogCommand::Write(batch)]));
@@ -235,7 +236,7 @@ fn approximate_key_access_counts_are_close_to_the_true_ones() {
         for _ in 0..number % 5 {
             let hash = key_hash(key_name(number).as_bytes());
             let keys = 1 + usize::try_from(number).expect("a small number");
-            uses.record_accesses(EvictionOrder::Lfu, [hash].into_iter(), keys, 1_024);
+            uses.record_accesses(EvictionAlgorithm::Lfu, [hash].into_iter(), keys, 1_024);
             *exact.entry(hash).or_default() += 1;
         }
     }
@@ -243,6 +244,6 @@ fn approximate_key_access_counts_are_close_to_the_true_ones() {
     assert!(exact.iter().all(|(hash, count)| *count <= uses.estimate(*hash)), "never too few");
     assert!(exact.len() * 8 / 10 < right, "{right} of {}", exact.len());
     // Sixteen uses for each key: all are halved.
-    uses.record_accesses(EvictionOrder::Lfu, std::iter::repeat_n(7, 48_000), 3_000, 1_024);
+    uses.record_accesses(EvictionAlgorithm::Lfu, std::iter::repeat_n(7, 48_000), 3_000, 1_024);
     assert!(uses.estimate(7) < 15);
 }

@@ -5,13 +5,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, TtlMs};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{CallReply, RedisCall};
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy, EvictionScope};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
-use steadfast_state::entry::reply::{CommandResult, KeyCommandResult, WriteResult};
+use steadfast_state::entry::reply::{KeyCommandResult, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
 use steadfast_state::machine::ShardStateMachine;
@@ -34,7 +34,7 @@ fn set_namespaces_command(version: u64, list: impl IntoIterator<Item = Namespace
 fn redis_command(line: &str) -> LogCommand {
     let mut words = line.split(' ').map(|arg| Bytes::from(arg.to_owned()));
     let (operation, _) = CommandSpec::by_name(&words.next().unwrap()).unwrap();
-    let calls = vec![RedisCall { operation, args: words.collect() }];
+    let calls = vec![RedisOpcodeAndArgs { operation, args: words.collect() }];
     let options = BatchExecutionContext { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
     LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
 }
@@ -43,16 +43,17 @@ fn put_command(name: &str, text: &str) -> LogCommand {
     LogCommand::Write(KeyCommand::Put { key: test_key(name), value: test_value(text), ttl: None }.into())
 }
 
-fn entry_on_full_node(policy: EvictionPolicy, bytes_max: u64, commands: Vec<LogCommand>) -> CommandBatchLogEntry {
-    let eviction = Some(EvictionDirective { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
-    CommandBatchLogEntry { stamp: LogTime(1), expired_max: 10, eviction, commands }
+fn entry_on_full_node(policy: EvictionPolicy, bytes_max: u64, commands: Vec<LogCommand>) -> TimestampedLogCommands {
+    let eviction =
+        Some(EvictionLimitsAndReads { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
+    TimestampedLogCommands { stamp: LogTime(1), expired_max: 10, eviction, commands }
 }
 
-fn log_entry(commands: Vec<LogCommand>) -> CommandBatchLogEntry {
+fn log_entry(commands: Vec<LogCommand>) -> TimestampedLogCommands {
     entry_on_full_node(EvictionPolicy::NoEviction, u64::MAX, commands)
 }
 
-fn apply_command(state: &mut ShardStateMachine, command: LogCommand) -> CommandResult {
+fn apply_command(state: &mut ShardStateMachine, command: LogCommand) -> LogCommandResult {
     state.apply(&log_entry(vec![command])).replies.remove(0).result
 }
 
@@ -93,17 +94,17 @@ fn replicas_agree_and_evict_only_what_policies_allow() {
             commands.push(set_namespaces_command(step, list.into_iter().skip(random.random_range(0..2))));
         }
         let policy = random_policy(&mut random);
-        let entry = CommandBatchLogEntry { stamp: LogTime(step), ..entry_on_full_node(policy, 25_000, commands) };
+        let entry = TimestampedLogCommands { stamp: LogTime(step), ..entry_on_full_node(policy, 25_000, commands) };
         let mut unevicted = steady.clone();
-        let written = unevicted.apply(&CommandBatchLogEntry { eviction: None, ..entry.clone() }).changes.keys.len();
+        let written = unevicted.apply(&TimestampedLogCommands { eviction: None, ..entry.clone() }).changes.keys.len();
         let applied = steady.apply(&entry);
         assert_eq!(applied, restarted.apply(&entry), "step {step}");
         let all = steady.namespaces().settings();
         for key in &applied.changes.keys[written..] {
-            let scope = all.find_by_key(key.as_bytes()).map_or(policy.scope(), |index| {
+            let scope = all.binary_search_by_key_prefix(key.as_bytes()).map_or(policy.scope(), |index| {
                 let NamespaceConfig { prefix, quota_bytes, policy: own, .. } = &all.list()[index];
                 let is_over = quota_bytes.unwrap() < totals_by_scanning(&unevicted, prefix).bytes;
-                own.unwrap().scope().min(if is_over { EvictionScope::All } else { policy.scope() })
+                own.unwrap().scope().min(if is_over { EvictableKeyClass::All } else { policy.scope() })
             });
             assert!(unevicted.keyspace().get(key).unwrap().is_in_scope(scope), "step {step}: {key:?}");
             evicted += 1;
@@ -132,7 +133,7 @@ fn quota_over_existing_keys_is_reached_in_bounded_steps() {
     while 0 < state.apply(&log_entry(vec![])).changes.evicted {}
     assert!((49_800..=50_000).contains(&totals_by_scanning(&state, "b").bytes));
     assert_eq!(["a", "d"].map(|it| totals_by_scanning(&state, it).keys), [1_000; 2]);
-    assert_eq!(state.namespaces().activity()[0].evicted, 1_000 - totals_by_scanning(&state, "b").keys as u64);
+    assert_eq!(state.namespaces().eviction_states()[0].evicted, 1_000 - totals_by_scanning(&state, "b").keys as u64);
 }
 
 #[test]
@@ -251,24 +252,24 @@ fn default_ttl_applies_to_created_or_set_keys() {
         ("SADD k b", -1),
     ] {
         apply_command(&mut state, redis_command(line));
-        assert_eq!(redis_reply(&mut state, "PTTL k"), CallReply::Integer(ttl), "{line}");
+        assert_eq!(redis_reply(&mut state, "PTTL k"), RedisReply::Integer(ttl), "{line}");
     }
     assert_eq!(
         apply_command(&mut state, put_command("k", "v")),
-        CommandResult::Write(WriteResult::executed([KeyCommandResult::Stored {
+        LogCommandResult::Write(WriteResult::executed([KeyCommandResult::Stored {
             created: false,
             deadline: Some(LogTime(51))
         }]))
     );
     assert_eq!(
         apply_command(&mut state, put_command("l", "v")),
-        CommandResult::Write(WriteResult::executed([KeyCommandResult::Stored { created: true, deadline: None }]))
+        LogCommandResult::Write(WriteResult::executed([KeyCommandResult::Stored { created: true, deadline: None }]))
     );
 }
 
-fn redis_reply(state: &mut ShardStateMachine, line: &str) -> CallReply {
-    let CommandResult::Write(result) = apply_command(state, redis_command(line)) else { panic!("{line}") };
-    result.into_outputs().expect("nothing is watched").remove(0)
+fn redis_reply(state: &mut ShardStateMachine, line: &str) -> RedisReply {
+    let LogCommandResult::Write(result) = apply_command(state, redis_command(line)) else { panic!("{line}") };
+    result.into_call_replies().expect("nothing is watched").remove(0)
 }
 
 #[test]
@@ -277,7 +278,7 @@ fn persist_cannot_pin_more_than_a_volatile_quota() {
     apply_command(&mut state, set_namespaces_command(1, [test_namespace("v", 150, EvictionPolicy::VolatileTtl)]));
     let lines = ["SET v1 x EX 9", "SET v2 x EX 9", "PERSIST v1", "PERSIST v2"];
     state.apply(&log_entry(lines.map(redis_command).into()));
-    assert_eq!(totals_by_scanning(&state, "v").in_scope(EvictionScope::Expiring).keys, 1);
+    assert_eq!(totals_by_scanning(&state, "v").in_scope(EvictableKeyClass::Expiring).keys, 1);
 }
 
 #[test]
@@ -285,9 +286,9 @@ fn consumer_group_can_drain_a_stream_that_is_over_its_quota() {
     let mut state = initial_state();
     state.apply(&log_entry(["XADD q 1 f v", "XGROUP CREATE q g 0"].map(redis_command).into()));
     apply_command(&mut state, set_namespaces_command(1, [test_namespace("q", 1, EvictionPolicy::NoEviction)]));
-    assert!(matches!(redis_reply(&mut state, "XADD q 2 f v"), CallReply::Failed(_)));
+    assert!(matches!(redis_reply(&mut state, "XADD q 2 f v"), RedisReply::Failed(_)));
     redis_reply(&mut state, "XREADGROUP GROUP g c STREAMS q >");
-    assert_eq!(redis_reply(&mut state, "XACK q g 1"), CallReply::Integer(1));
+    assert_eq!(redis_reply(&mut state, "XACK q g 1"), RedisReply::Integer(1));
 }
 
 #[test]
@@ -303,7 +304,7 @@ fn rotating_a_single_item_list_keeps_its_ttl() {
     redis_reply(&mut state, "RPUSH t a");
     for (change, ttl) in [("EXPIRE t 9", 9), ("PERSIST t", -1)] {
         state.apply(&log_entry([change, "RPOPLPUSH t t"].map(redis_command).into()));
-        assert_eq!(redis_reply(&mut state, "TTL t"), CallReply::Integer(ttl));
+        assert_eq!(redis_reply(&mut state, "TTL t"), RedisReply::Integer(ttl));
     }
 }
 
@@ -314,7 +315,7 @@ fn a_refused_store_ends_its_script_and_deletes_nothing() {
     state.apply(&log_entry(["SET m old", "GEOADD geo 1 1 somewhere"].map(redis_command).into()));
     let script =
         "EVAL redis.pcall('GEOSEARCHSTORE','m','geo','FROMLONLAT',1,1,'BYRADIUS',5,'km');redis.call('SET','ran',1) 0";
-    state.run_scripts(log_entry(vec![redis_command(script)]), &mut steadfast_lua::run_script);
-    let expected = [CallReply::Bytes("old".into()), CallReply::Nil];
-    assert_eq!(redis_reply(&mut state, "MGET m ran"), CallReply::List(expected.into()));
+    state.expand_scripts_into_writes(log_entry(vec![redis_command(script)]), &mut steadfast_lua::run_script);
+    let expected = [RedisReply::Bytes("old".into()), RedisReply::Nil];
+    assert_eq!(redis_reply(&mut state, "MGET m ran"), RedisReply::List(expected.into()));
 }

@@ -6,10 +6,10 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Slot, SlotMapEpoch};
 use steadfast_state::commands::{self, CommandSpec, OPERATIONS};
-use steadfast_state::entry::call::{CallReply, RedisCall};
-use steadfast_state::entry::reply::CommandResult;
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::accounted_bytes;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
@@ -34,12 +34,12 @@ pub(super) const FILLS: [&[&str]; 8] = [
 ];
 
 /// Makes calls that a client could make, several of each operation whose name begins like this.
-pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisCall> {
+pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisOpcodeAndArgs> {
     let mut calls = Vec::new();
     let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name));
     for (number, operation) in operations {
         let before = calls.len();
-        let tried = (0..2_000).map(|_| RedisCall { operation: number, args: random_args(operation, random) });
+        let tried = (0..2_000).map(|_| RedisOpcodeAndArgs { operation: number, args: random_args(operation, random) });
         calls.extend(tried.filter(|call| commands::validate_call(call, ReleaseVersion::LATEST).is_ok()).take(10));
         // These need a dump payload.
         let is_met = before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
@@ -95,7 +95,7 @@ fn random_arg(place: &'static str, random: &mut StdRng) -> &'static str {
     choices.choose(random).expect("there are some")
 }
 
-fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> CommandBatchLogEntry {
+fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisOpcodeAndArgs]) -> TimestampedLogCommands {
     let count = random.random_range(0..4);
     let calls: Vec<_> = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
     let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
@@ -105,7 +105,7 @@ fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> Command
     let is_transaction = release != ReleaseVersion::V0_2 && random.random();
     let options = BatchExecutionContext { release, is_transaction, ..options };
     let commands = vec![LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))];
-    CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
+    TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
 
 pub(super) fn snapshot_round_trip(state: &ShardStateMachine) -> ShardStateMachine {
@@ -158,7 +158,7 @@ fn no_operation_overflows_on_extreme_numbers() {
 pub(super) fn state_filled_by(commands: &[&'static str]) -> ShardStateMachine {
     let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: SlotMapEpoch(1) };
     let mut state = ShardStateMachine::default();
-    state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
     for (key, command) in KEYS.iter().flat_map(|key| commands.iter().map(move |it| (key, it))) {
         let (after, error) = run_call(&state, &call_for_key(command, key));
         assert_eq!(error, "", "{command}");
@@ -168,23 +168,23 @@ pub(super) fn state_filled_by(commands: &[&'static str]) -> ShardStateMachine {
 }
 
 /// Returns the call of a command, with `key` in the place of `_`.
-pub(super) fn call_for_key(command: &str, key: &str) -> RedisCall {
+pub(super) fn call_for_key(command: &str, key: &str) -> RedisOpcodeAndArgs {
     let mut words = command.split(' ').map(|arg| if arg == "_" { key } else { arg });
     let name = words.next().expect("it has a name");
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-    RedisCall { operation, args: words.map(|arg| arg.to_owned().into()).collect() }
+    RedisOpcodeAndArgs { operation, args: words.map(|arg| arg.to_owned().into()).collect() }
 }
 
 /// Returns the state after a call, and the call's error or else an empty text.
-pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardStateMachine, String) {
+pub(super) fn run_call(state: &ShardStateMachine, call: &RedisOpcodeAndArgs) -> (ShardStateMachine, String) {
     let (mut state, calls) = (state.clone(), vec![call.clone()]);
     let options = BatchExecutionContext { output_bytes_max: 1 << 10, visits_max: 100, ..Default::default() };
     let batch = WriteRequest::batch(Vec::new(), calls, options);
     let (stamp, commands) = (LogTime(1_800_000_000_000), vec![LogCommand::Write(batch)]);
-    let mut applied = state.apply(&CommandBatchLogEntry { stamp, expired_max: 0, eviction: None, commands });
-    let CommandResult::Write(result) = applied.replies.remove(0).result else { panic!("{call:?} was refused") };
-    let outputs = result.into_outputs().expect("nothing is watched");
-    (state, if let CallReply::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
+    let mut applied = state.apply(&TimestampedLogCommands { stamp, expired_max: 0, eviction: None, commands });
+    let LogCommandResult::Write(result) = applied.replies.remove(0).result else { panic!("{call:?} was refused") };
+    let outputs = result.into_call_replies().expect("nothing is watched");
+    (state, if let RedisReply::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
 }
 
 /// Or a value that was fetched would be stored by one replica and refused by another.
@@ -192,15 +192,15 @@ pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardSta
 fn cache_fill_lease_on_a_missing_key_survives_a_snapshot() {
     let run = |state: &mut ShardStateMachine, stamp: u64| {
         let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
-        let calls = vec![RedisCall { operation, args: vec!["a".into(), "5000".into()] }];
+        let calls = vec![RedisOpcodeAndArgs { operation, args: vec!["a".into(), "5000".into()] }];
         let options = BatchExecutionContext { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         let commands = vec![LogCommand::Write(batch)];
-        state.apply(&CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
+        state.apply(&TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
     };
     let mut state = state_filled_by(&[]);
     run(&mut state, 1_000);
-    assert!(state.keyspace().iter().any(StoredKeyValue::is_lease));
+    assert!(state.keyspace().iter().any(StoredKeyValue::is_miss_lease));
     let mut restored = snapshot_round_trip(&state);
     assert_eq!(restored, state);
     let (again, there) = (run(&mut state, 2_000), run(&mut restored, 2_000));

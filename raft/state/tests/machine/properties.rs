@@ -6,15 +6,15 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use steadfast_codec::types::{Key, LogTime, NodeId, Revision, Slot, SlotMapEpoch, TtlMs, Value};
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
-use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::reply::{
-    AbortReason, CommandReply, CommandResult, KeyCommandResult, VersionedValue, WriteResult,
+    AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult,
 };
-use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
 use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
@@ -57,34 +57,35 @@ fn any_command() -> impl Strategy<Value = LogCommand> {
 }
 
 /// A log whose stamps mostly go forward, and whose shard soon owns its keys.
-fn any_log() -> impl Strategy<Value = Vec<CommandBatchLogEntry>> {
+fn any_log() -> impl Strategy<Value = Vec<TimestampedLogCommands>> {
     let entry = (-20..40_i64, 0..3_u32, vec(any_command(), 0..5));
     vec(entry, 0..60).prop_map(|entries| {
         let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: SlotMapEpoch(1) };
         let mut stamp = 1_000_u64;
         let mut log =
-            vec![CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands: vec![all] }];
+            vec![TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands: vec![all] }];
         for (step, expired_max, commands) in entries {
             stamp = stamp.saturating_add_signed(step);
-            log.push(CommandBatchLogEntry { stamp: LogTime(stamp), expired_max, eviction: None, commands });
+            log.push(TimestampedLogCommands { stamp: LogTime(stamp), expired_max, eviction: None, commands });
         }
         log
     })
 }
 
 /// One whose entries also evict.
-fn any_evicting_log() -> impl Strategy<Value = Vec<CommandBatchLogEntry>> {
+fn any_evicting_log() -> impl Strategy<Value = Vec<TimestampedLogCommands>> {
     let policy = proptest::sample::select(EvictionPolicy::ALL.to_vec());
     let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
     (any_log(), vec(eviction, 60)).prop_map(|(mut log, evictions)| {
         for (entry, (policy, bytes_max, keys_max, reads)) in log.iter_mut().zip(evictions) {
-            entry.eviction = Some(EvictionDirective { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
+            entry.eviction =
+                Some(EvictionLimitsAndReads { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
         }
         log
     })
 }
 
-fn replay_log(log: &[CommandBatchLogEntry]) -> ShardStateMachine {
+fn replay_log(log: &[TimestampedLogCommands]) -> ShardStateMachine {
     let mut state = ShardStateMachine::default();
     for entry in log {
         state.apply(entry);
@@ -105,38 +106,38 @@ struct ReferenceStateModel {
     owned: Vec<std::ops::RangeInclusive<Slot>>,
     epoch: u64,
     version: u64,
-    nodes: Vec<(NodeId, NodeAddresses)>,
+    nodes: Vec<(NodeId, PeerAndHttpAddresses)>,
     shards: Vec<ShardRecord>,
 }
 
 impl ReferenceStateModel {
-    fn apply(&mut self, entry: &CommandBatchLogEntry) -> Vec<CommandReply> {
+    fn apply(&mut self, entry: &TimestampedLogCommands) -> Vec<LogCommandReply> {
         self.now = self.now.max(entry.stamp.0);
         let now = self.now;
         self.keys.retain(|_, (_, _, deadline)| deadline.is_none_or(|deadline| now < deadline));
         let replies = entry.commands.iter().map(|command| {
             let result = self.execute(command);
-            CommandReply { result, applied: Revision(self.applied), log_time: LogTime(now) }
+            LogCommandReply { result, applied: Revision(self.applied), log_time: LogTime(now) }
         });
         replies.collect()
     }
 
-    fn execute(&mut self, command: &LogCommand) -> CommandResult {
+    fn execute(&mut self, command: &LogCommand) -> LogCommandResult {
         match command {
             LogCommand::Write(request) if !self.owns_key(first_key(request)) => {
-                CommandResult::WrongShard { epoch: SlotMapEpoch(self.epoch) }
+                LogCommandResult::WrongShard { epoch: SlotMapEpoch(self.epoch) }
             }
-            LogCommand::Write(request) => CommandResult::Write(self.apply_write(request)),
+            LogCommand::Write(request) => LogCommandResult::Write(self.apply_write(request)),
             LogCommand::OwnSlots { slots, epoch } => {
                 if self.epoch < epoch.0 {
                     (self.owned, self.epoch) = (slots.clone(), epoch.0);
                 }
-                CommandResult::Owned { epoch: SlotMapEpoch(self.epoch) }
+                LogCommandResult::Owned { epoch: SlotMapEpoch(self.epoch) }
             }
             LogCommand::Meta(command) => {
                 let changed = self.apply_meta_command(command);
                 self.version += u64::from(changed);
-                CommandResult::Meta { version: SlotMapEpoch(self.version), changed }
+                LogCommandResult::Meta { version: SlotMapEpoch(self.version), changed }
             }
         }
     }
@@ -173,15 +174,15 @@ impl ReferenceStateModel {
     fn apply_write(&mut self, request: &WriteRequest) -> WriteResult {
         let succeeded = request.conditions.iter().all(|condition| self.condition_holds(condition));
         let (steps, read_bytes_max) = match &request.mode {
-            WriteAtomicityMode::Single if succeeded => (&request.commands[..], 0),
-            WriteAtomicityMode::Single => {
+            SingleTxnOrBatchMode::Single if succeeded => (&request.commands[..], 0),
+            SingleTxnOrBatchMode::Single => {
                 let current = self.keys.get(first_key(request)).map(|(_, it, _)| Revision(*it));
                 return WriteResult::ConditionFailed { current };
             }
-            WriteAtomicityMode::Transaction { otherwise, read_bytes_max } => {
+            SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
                 (if succeeded { &request.commands[..] } else { &otherwise[..] }, *read_bytes_max)
             }
-            WriteAtomicityMode::Batch(_) => unreachable!("scripts say what these do"),
+            SingleTxnOrBatchMode::Batch(_) => unreachable!("scripts say what these do"),
         };
         let (keys, applied) = (self.keys.clone(), self.applied);
         let (mut results, mut found_bytes) = (vec![], 0);
@@ -201,7 +202,7 @@ impl ReferenceStateModel {
         }
         let changed = applied < self.applied;
         self.applied = applied + u64::from(changed);
-        let changed = changed && request.mode != WriteAtomicityMode::Single;
+        let changed = changed && request.mode != SingleTxnOrBatchMode::Single;
         WriteResult::Executed { succeeded, changed, results: results.into() }
     }
 
@@ -317,8 +318,8 @@ fn is_covered_by_model(command: &LogCommand) -> bool {
 }
 
 /// Returns the keys that a command stored something under, each once.
-fn keys_written(command: &LogCommand, result: &CommandResult) -> BTreeSet<Key> {
-    let (LogCommand::Write(request), CommandResult::Write(WriteResult::Executed { succeeded, results, .. })) =
+fn keys_written(command: &LogCommand, result: &LogCommandResult) -> BTreeSet<Key> {
+    let (LogCommand::Write(request), LogCommandResult::Write(WriteResult::Executed { succeeded, results, .. })) =
         (command, result)
     else {
         return BTreeSet::new();
@@ -412,16 +413,16 @@ proptest! {
     fn estimated_memory_growth_of_a_write_matches_the_actual(log in any_log()) {
         let mut state = ShardStateMachine::default();
         for entry in &log {
-            state.apply(&CommandBatchLogEntry { commands: vec![], ..entry.clone() });
+            state.apply(&TimestampedLogCommands { commands: vec![], ..entry.clone() });
             for command in &entry.commands {
                 let (MemoryGrowth { bytes: growth, key_bytes }, before) =
-                    (state.estimate_growth(command), state.bytes());
+                    (state.measure_growth_by_dry_run(command), state.bytes());
                 prop_assert!(growth <= ShardStateMachine::growth_max(command));
-                prop_assert!(key_bytes <= state.key_bytes_max(command));
+                prop_assert!(key_bytes <= state.largest_value_bound_after(command));
                 let commands = vec![command.clone()];
-                state.apply(&CommandBatchLogEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
+                state.apply(&TimestampedLogCommands { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
                 let grown = state.bytes().saturating_sub(before);
-                let single = command.as_write_request().filter(|it| it.mode == WriteAtomicityMode::Single);
+                let single = command.as_write_request().filter(|it| it.mode == SingleTxnOrBatchMode::Single);
                 let counts = single.is_some_and(|it| matches!(it.commands[0], KeyCommand::Increment(_)));
                 let digits = if counts { 19 } else { 0 };
                 prop_assert!((growth..=growth + digits).contains(&grown), "{growth}, not {grown}");
@@ -475,10 +476,10 @@ proptest! {
         let (mut together, mut apart) = (ShardStateMachine::default(), ShardStateMachine::default());
         for entry in &log {
             let replies = together.apply(entry).replies;
-            apart.apply(&CommandBatchLogEntry { commands: vec![], ..entry.clone() });
+            apart.apply(&TimestampedLogCommands { commands: vec![], ..entry.clone() });
             let single = entry.commands.iter().flat_map(|command| {
                 let commands = vec![command.clone()];
-                apart.apply(&CommandBatchLogEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
+                apart.apply(&TimestampedLogCommands { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
             });
             prop_assert_eq!(replies, single.collect::<Vec<_>>());
             prop_assert_eq!(&together, &apart);

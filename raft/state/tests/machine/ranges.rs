@@ -2,13 +2,13 @@
 
 use steadfast_codec::limits::QUICK_STEPS_MAX;
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::machine::ShardStateMachine;
 
 use super::operations::{snapshot_round_trip, state_filled_by};
 use super::transactions::{apply_batch, batch_entry, parse_batch, with_batch_options};
 
-fn run_commands(state: &mut ShardStateMachine, commands: &str) -> CallReply {
+fn run_commands(state: &mut ShardStateMachine, commands: &str) -> RedisReply {
     let batch = with_batch_options(parse_batch(commands), |it| it.output_bytes_max = 1 << 22);
     apply_batch(state, batch).0.expect("nothing is watched").pop().expect("a reply")
 }
@@ -30,7 +30,7 @@ fn prefix_delete_is_one_step_and_keeps_indexes_consistent() {
     for (prefix, count) in [("", 600), ("a", 150), ("b", 300), ("b\u{ff}", 150), ("c1", 61)] {
         let mut state = before.clone();
         let (outputs, applied) = apply_batch(&mut state, parse_batch(&format!("DELPREFIX {prefix} 20 ALL")));
-        assert_eq!(outputs, Some(vec![CallReply::List(vec![CallReply::Integer(count), CallReply::Integer(0)])]));
+        assert_eq!(outputs, Some(vec![RedisReply::List(vec![RedisReply::Integer(count), RedisReply::Integer(0)])]));
         assert!(applied.changes.is_incomplete && before.revision() < state.revision());
         let kept = before.keyspace().iter().filter(|it| !it.key().starts_with(prefix.as_bytes()));
         assert!(state.keyspace().iter().eq(kept));
@@ -49,7 +49,7 @@ fn range_removal_equals_removing_members_one_by_one() {
     for (first, last) in [(5, 40), (10, 2_980), (0, 2_998), (1_003, 2_004), (0, 1_500)] {
         let (mut state, mut expected) = (before.clone(), state_filled_by(&[]));
         let removed = run_commands(&mut state, &format!("ZREMRANGEBYRANK z {first} {last}"));
-        assert_eq!(removed, CallReply::from_count(last + 1 - first));
+        assert_eq!(removed, RedisReply::from_count(last + 1 - first));
         run_commands(&mut expected, &format!("ZADD z{}{}", members(0..first), members(last + 1..3_000)));
         let content = |state: &ShardStateMachine| state.keyspace().iter().next().map(|it| it.content());
         assert!(content(&state) == content(&expected), "{first} to {last}");
@@ -64,8 +64,8 @@ fn range_removal_is_limited_only_under_0_2_rules() {
     let old = |commands: &str| with_batch_options(parse_batch(commands), |it| it.release = ReleaseVersion::V0_2);
     apply_batch(&mut state, old(&format!("ZADD z{members}")));
     let (outputs, _) = apply_batch(&mut state, old("ZREMRANGEBYRANK z 0 -1"));
-    assert!(matches!(outputs.as_deref(), Some([CallReply::Failed(_)])));
-    assert_eq!(run_commands(&mut state, "ZREMRANGEBYRANK z 0 -1"), CallReply::Integer(20));
+    assert!(matches!(outputs.as_deref(), Some([RedisReply::Failed(_)])));
+    assert_eq!(run_commands(&mut state, "ZREMRANGEBYRANK z 0 -1"), RedisReply::Integer(20));
 }
 
 #[test]

@@ -18,9 +18,11 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, Encode, limits};
 use steadfast_state::commands;
-use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteAtomicityMode, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
+use steadfast_state::entry::call::RedisOpcodeAndArgs;
+use steadfast_state::entry::request::{
+    BatchExecutionContext, Condition, Predicate, SingleTxnOrBatchMode, WriteRequest,
+};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -36,7 +38,7 @@ fn fixture_path(release: ReleaseVersion) -> PathBuf {
 
 fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
     let mut out = BytesMut::new();
-    let mode = WriteAtomicityMode::Batch(BatchExecutionContext::default());
+    let mode = SingleTxnOrBatchMode::Batch(BatchExecutionContext::default());
     out.put_len16(applied.replies.len());
     applied.replies.iter().for_each(|reply| out.put_raw(&encode_legacy_reply(reply, &mode)));
     for event in &applied.changes.events {
@@ -48,7 +50,7 @@ fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
 }
 
 /// Returns a batch that gives a call's keys a type that suits it, makes the call, and writes once more.
-fn batch_around_call(call: RedisCall, states: &[ShardStateMachine], random: &mut StdRng) -> WriteRequest {
+fn batch_around_call(call: RedisOpcodeAndArgs, states: &[ShardStateMachine], random: &mut StdRng) -> WriteRequest {
     let suits = |at: &usize| !run_call(&states[*at], &call).1.starts_with("WRONGTYPE");
     let suitable: Vec<_> = (1..FILLS.len()).filter(suits).collect();
     let commands = suitable.choose(random).map_or(&[][..], |at| FILLS[*at]);
@@ -72,7 +74,7 @@ fn record_fixture() {
     for (call, step) in logged.step_by(2).zip(0..) {
         let commands = vec![LogCommand::Write(batch_around_call(call, &states, &mut random))];
         let stamp = LogTime(1_800_000_000_000 + 700 * step);
-        let entry = CommandBatchLogEntry { stamp, expired_max: 2, eviction: None, commands };
+        let entry = TimestampedLogCommands { stamp, expired_max: 2, eviction: None, commands };
         (codec::encode_entry(&entry), result_digest(&state.apply(&entry), &state)).put(&mut log);
     }
     fs::write(fixture_path(ReleaseVersion::LATEST), log).expect("the folder is writable");

@@ -38,17 +38,17 @@ use steadfast_codec::types::{
     SlotMapEpoch, TtlMs,
 };
 use steadfast_state::commands::{self, CommandSpec};
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementResult, IncrementTtlPolicy};
 use steadfast_state::entry::membership::{
-    ClusterMapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange,
+    MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange,
 };
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use steadfast_state::entry::reply::{CommandReply, CommandResult, KeyCommandResult, VersionedValue, WriteResult};
+use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult};
 use steadfast_state::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest,
+    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
 };
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
 use steadfast_state::machine::{NotOwner, ShardStateMachine, StoredKeyValue};
 use steadfast_state::values::collection::{Collection, KeyContent};
@@ -113,7 +113,7 @@ fn golden_script_list_names_every_file_in_its_directory() {
 struct GoldenScriptRunner {
     state: ShardStateMachine,
     /// The entry that the commands of this block make up.
-    open: Option<CommandBatchLogEntry>,
+    open: Option<TimestampedLogCommands>,
 }
 
 impl Runner for GoldenScriptRunner {
@@ -147,10 +147,10 @@ impl Runner for GoldenScriptRunner {
 }
 
 impl GoldenScriptRunner {
-    fn parse_entry(&self, args: &mut ArgumentConsumer<'_>) -> Result<CommandBatchLogEntry, Box<dyn Error>> {
+    fn parse_entry(&self, args: &mut ArgumentConsumer<'_>) -> Result<TimestampedLogCommands, Box<dyn Error>> {
         let stamp = args.take_key("at").map(str::parse).transpose()?;
         let expired_max = args.take_key("expired_max").map(str::parse).transpose()?;
-        Ok(CommandBatchLogEntry {
+        Ok(TimestampedLogCommands {
             stamp: stamp.map_or(self.state.now(), LogTime),
             expired_max: expired_max.unwrap_or(10),
             eviction: None,
@@ -172,15 +172,15 @@ impl GoldenScriptRunner {
         Ok(self.apply_and_format(&entry))
     }
 
-    fn apply_and_format(&mut self, entry: &CommandBatchLogEntry) -> String {
+    fn apply_and_format(&mut self, entry: &TimestampedLogCommands) -> String {
         if !entry.commands.iter().any(LogCommand::has_scripts) {
             let replies = self.state.apply(entry).replies;
             return replies.iter().zip(&entry.commands).map(|(it, of)| format_reply(it, of)).collect();
         }
-        let effects = self.state.clone().run_scripts(entry.clone(), &mut steadfast_lua::run_script);
+        let effects = self.state.clone().expand_scripts_into_writes(entry.clone(), &mut steadfast_lua::run_script);
         let replies = self.state.apply(&effects.entry).replies.into_iter();
         let replies = replies.zip(effects.script_replies);
-        let replies = replies.map(|(it, of_script)| of_script.map_or(it.clone(), |of| of.merge_into(&it)));
+        let replies = replies.map(|(it, of_script)| of_script.map_or(it.clone(), |of| of.substitute_result_in(&it)));
         replies.zip(&entry.commands).map(|(it, of)| format_reply(&it, of)).collect()
     }
 
@@ -191,7 +191,7 @@ impl GoldenScriptRunner {
         while let Some(arg) = args.next_pos() {
             words.push(Bytes::copy_from_slice(arg.as_bytes()));
         }
-        let call = RedisCall { operation, args: words };
+        let call = RedisOpcodeAndArgs { operation, args: words };
         if let Err(failure) = commands::validate_call(&call, ReleaseVersion::LATEST) {
             return Ok(format!("refused: {failure}"));
         }
@@ -204,7 +204,7 @@ impl GoldenScriptRunner {
             match self.state.run_reads(
                 &[call],
                 LogTime(now),
-                steadfast_state::context::CommandLimitsAndSeed::unlogged(0),
+                steadfast_state::context::CommandLimitsAndSeed::with_default_limits(0),
             ) {
                 Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
                 Ok(Err(due)) => format!("due at {due}"),
@@ -287,7 +287,7 @@ fn parse_command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<LogComma
         }),
         "announce" => LogCommand::Meta(MetaCommand::Announce {
             node: NodeId(next("node")?.parse()?),
-            addresses: NodeAddresses { peer: next("peer")?.to_owned(), http: next("http")?.to_owned() },
+            addresses: PeerAndHttpAddresses { peer: next("peer")?.to_owned(), http: next("http")?.to_owned() },
         }),
         other => return Err(format!("unknown command {other}").into()),
     })
@@ -315,9 +315,9 @@ fn parse_membership(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<MetaC
 fn parse_decision<'a>(
     what: &str,
     args: &mut impl Iterator<Item = &'a str>,
-) -> Result<ClusterMapDecision, Box<dyn Error>> {
+) -> Result<MembershipOperationStep, Box<dyn Error>> {
     let mut next = || args.next().ok_or("a word is missing");
-    let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
+    let addresses = |peer: &str| PeerAndHttpAddresses { peer: peer.to_owned(), http: String::new() };
     let request = match what {
         "add" => MembershipRequest::Add { addresses: addresses(next()?), zone: String::new() },
         "replace" => {
@@ -332,17 +332,17 @@ fn parse_decision<'a>(
         "place" => {
             let shard = ShardId(next()?.parse()?);
             let nodes = args.map(parse_node_id).collect::<Result<_, _>>()?;
-            return Ok(ClusterMapDecision::Place { shard, nodes });
+            return Ok(MembershipOperationStep::Place { shard, nodes });
         }
-        "take-back" => return Ok(ClusterMapDecision::RollBack { shard: ShardId(next()?.parse()?) }),
-        "forget" => return Ok(ClusterMapDecision::RemoveNode { node: parse_node_id(next()?)? }),
+        "take-back" => return Ok(MembershipOperationStep::RollBack { shard: ShardId(next()?.parse()?) }),
+        "forget" => return Ok(MembershipOperationStep::RemoveNode { node: parse_node_id(next()?)? }),
         "end" => {
             let operation = MembershipOperationId(next()?.parse()?);
-            return Ok(ClusterMapDecision::End { operation, failed: args.next().map(str::to_owned) });
+            return Ok(MembershipOperationStep::End { operation, failed: args.next().map(str::to_owned) });
         }
         other => return Err(format!("unknown decision {other}").into()),
     };
-    Ok(ClusterMapDecision::Begin { request, requested_by: "a script".into(), history_max: 2 })
+    Ok(MembershipOperationStep::Begin { request, requested_by: "a script".into(), history_max: 2 })
 }
 
 fn parse_node_id(text: &str) -> Result<NodeId, Box<dyn Error>> {
@@ -427,27 +427,27 @@ fn format_step(result: &KeyCommandResult) -> String {
     }
 }
 
-fn format_call_reply(output: &CallReply) -> String {
+fn format_call_reply(output: &RedisReply) -> String {
     match output {
-        CallReply::Nil => "nil".into(),
-        CallReply::Done => "OK".into(),
-        CallReply::Status(text) => text.clone().into_owned(),
-        CallReply::Integer(number) => number.to_string(),
-        CallReply::Bytes(bytes) => format!("\"{}\"", bytes.escape_ascii()),
-        CallReply::Number(text) => text.clone(),
-        CallReply::List(list) => {
+        RedisReply::Nil => "nil".into(),
+        RedisReply::Done => "OK".into(),
+        RedisReply::Status(text) => text.clone().into_owned(),
+        RedisReply::Integer(number) => number.to_string(),
+        RedisReply::Bytes(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        RedisReply::Number(text) => text.clone(),
+        RedisReply::List(list) => {
             format!("[{}]", list.iter().map(format_call_reply).collect::<Vec<_>>().join(", "))
         }
-        CallReply::Set(list) => {
+        RedisReply::Set(list) => {
             format!("{{{}}}", list.iter().map(format_call_reply).collect::<Vec<_>>().join(", "))
         }
-        CallReply::Map(pairs) | CallReply::Pairs(pairs) | CallReply::Named(pairs) => {
-            let pair = |(a, b): &(CallReply, CallReply)| format!("{} {}", format_call_reply(a), format_call_reply(b));
+        RedisReply::Map(pairs) | RedisReply::Pairs(pairs) | RedisReply::Named(pairs) => {
+            let pair = |(a, b): &(RedisReply, RedisReply)| format!("{} {}", format_call_reply(a), format_call_reply(b));
             format!("({})", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))
         }
-        CallReply::Failed(text) => format!("failed: {text}"),
-        CallReply::Error(text) => format!("error: {text}"),
-        CallReply::WithMessages(reply, _) => format_call_reply(reply),
+        RedisReply::Failed(text) => format!("failed: {text}"),
+        RedisReply::Error(text) => format!("error: {text}"),
+        RedisReply::WithMessages(reply, _) => format_call_reply(reply),
     }
 }
 
@@ -496,33 +496,33 @@ fn format_deadline(deadline: Option<LogTime>) -> String {
     deadline.map(|deadline| format!(" until {deadline}")).unwrap_or_default()
 }
 
-fn format_reply(reply: &CommandReply, command: &LogCommand) -> String {
-    let CommandReply { result, applied, log_time } = reply;
+fn format_reply(reply: &LogCommandReply, command: &LogCommand) -> String {
+    let LogCommandReply { result, applied, log_time } = reply;
     let result = match result {
-        CommandResult::Write(result) => format_result(result, &command.as_write_request().expect("a write").mode),
-        CommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
-        CommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
-        CommandResult::OverLimit(violation) => format!("refused: {violation}"),
-        CommandResult::Meta { version, changed: true } => format!("changed, version={version}"),
-        CommandResult::Meta { version, changed: false } => format!("void, version={version}"),
+        LogCommandResult::Write(result) => format_result(result, &command.as_write_request().expect("a write").mode),
+        LogCommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
+        LogCommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
+        LogCommandResult::OverLimit(violation) => format!("refused: {violation}"),
+        LogCommandResult::Meta { version, changed: true } => format!("changed, version={version}"),
+        LogCommandResult::Meta { version, changed: false } => format!("void, version={version}"),
     };
     format!("{result} (applied={applied} now={log_time})\n")
 }
 
-fn format_result(result: &WriteResult, mode: &WriteAtomicityMode) -> String {
+fn format_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> String {
     let list = |succeeded: &bool| if *succeeded { "then" } else { "else" };
     match (result, mode) {
         (WriteResult::ConditionFailed { current: Some(revision) }, _) => {
             format!("refused, the key is @{revision}")
         }
         (WriteResult::ConditionFailed { current: None }, _) => "refused, no such key".into(),
-        (WriteResult::Aborted { reason, .. }, WriteAtomicityMode::Single) => {
+        (WriteResult::Aborted { reason, .. }, SingleTxnOrBatchMode::Single) => {
             format!("not counted: {reason}")
         }
         (WriteResult::Aborted { succeeded, index, reason }, _) => {
             format!("aborted at {}[{index}]: {reason}", list(succeeded))
         }
-        (WriteResult::Executed { succeeded, changed, results }, WriteAtomicityMode::Transaction { .. }) => {
+        (WriteResult::Executed { succeeded, changed, results }, SingleTxnOrBatchMode::Transaction { .. }) => {
             let changed = if *changed { ", changed" } else { "" };
             let results: Vec<_> = results.iter().map(format_step).collect();
             format!("{}{changed} [{}]", list(succeeded), results.join(", "))
@@ -541,7 +541,7 @@ fn format_result(result: &WriteResult, mode: &WriteAtomicityMode) -> String {
 fn parse_bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<InitialClusterMap, Box<dyn Error>> {
     let cluster = ClusterId(args.next_pos().ok_or("cluster is missing")?.parse()?);
     let peers = std::iter::from_fn(|| args.next_pos());
-    let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
+    let addresses = |peer: &str| PeerAndHttpAddresses { peer: peer.to_owned(), http: String::new() };
     let nodes: Vec<_> = (1..).map(NodeId).zip(peers.map(addresses)).collect();
     let shards = (0..3).map(|shard| ShardRecord {
         group: GroupId::first_attempt(ShardId(shard)),
@@ -556,7 +556,7 @@ fn parse_bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<InitialClusterMap,
 fn format_cluster_map(meta: &ClusterMap) -> String {
     let mut out = format!("cluster={} version={}\n", meta.cluster().0, meta.version());
     for (node, record) in meta.nodes() {
-        let NodeRecord { addresses: NodeAddresses { peer, http }, zone, counter, phase } = record;
+        let NodeRecord { addresses: PeerAndHttpAddresses { peer, http }, zone, counter, phase } = record;
         write!(out, "{node} peer={peer:?} http={http:?} counter={counter}").expect("a string");
         if (phase, &zone[..]) != (&NodePhase::Active, "") {
             write!(out, " zone={zone:?} {phase:?}").expect("a string");
@@ -568,7 +568,7 @@ fn format_cluster_map(meta: &ClusterMap) -> String {
         let (group, phase, epoch) = (record.group, record.phase, record.epoch);
         writeln!(out, "{group} {phase:?} epoch={epoch} on {}", replicas.join(" ")).expect("a string");
     }
-    for (shard, PendingMembershipChange { number, replicas, is_rolling_back }) in meta.pending_changes() {
+    for (shard, PendingShardReplicaChange { number, replicas, is_rolling_back }) in meta.pending_changes() {
         let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
         let back = if *is_rolling_back { ", taken back" } else { "" };
         writeln!(out, "{shard} change {number} to {}{back}", replicas.join(" ")).expect("a string");

@@ -1,10 +1,10 @@
 //! Transactions and scripts stop at limits, and `WATCH` sees every change.
 
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
-use steadfast_state::entry::call::{CallReply, RedisCall};
-use steadfast_state::entry::reply::CommandResult;
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::limit;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, StoredKeyValue};
 
@@ -30,29 +30,29 @@ fn mark_as_transaction(batch: WriteRequest) -> WriteRequest {
     with_batch_options(batch, |options| options.is_transaction = true)
 }
 
-pub(super) fn batch_entry(state: &ShardStateMachine, batch: WriteRequest) -> CommandBatchLogEntry {
+pub(super) fn batch_entry(state: &ShardStateMachine, batch: WriteRequest) -> TimestampedLogCommands {
     let commands = vec![LogCommand::Write(batch)];
-    CommandBatchLogEntry { stamp: state.now(), expired_max: 0, eviction: None, commands }
+    TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands }
 }
 
 /// Applies a batch as a leader does, and returns its replies and changes.
 pub(super) fn apply_batch(
     state: &mut ShardStateMachine,
     batch: WriteRequest,
-) -> (Option<Vec<CallReply>>, ApplyOutcome) {
-    let effects = state.clone().run_scripts(batch_entry(state, batch), &mut steadfast_lua::run_script);
+) -> (Option<Vec<RedisReply>>, ApplyOutcome) {
+    let effects = state.clone().expand_scripts_into_writes(batch_entry(state, batch), &mut steadfast_lua::run_script);
     let applied = state.apply(&effects.entry);
     let mut reply = applied.replies[0].clone();
     if let Some(of_script) = effects.script_replies[0].clone() {
-        reply = of_script.merge_into(&reply);
+        reply = of_script.substitute_result_in(&reply);
     }
-    let CommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
-    (result.into_outputs(), applied)
+    let LogCommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
+    (result.into_call_replies(), applied)
 }
 
 fn eval_call(text: &str) -> KeyCommand {
-    let RedisCall { operation, .. } = call_for_key("EVAL", "");
-    KeyCommand::Call(RedisCall { operation, args: vec![text.to_owned().into(), "0".into()] })
+    let RedisOpcodeAndArgs { operation, .. } = call_for_key("EVAL", "");
+    KeyCommand::Call(RedisOpcodeAndArgs { operation, args: vec![text.to_owned().into(), "0".into()] })
 }
 
 /// Returns a state in which each command of [`OVER_LIMITS`] exceeds one.
@@ -89,7 +89,7 @@ fn a_write_whose_reply_does_not_fit_is_undone() {
         let mut state = before.clone();
         let (outputs, applied) =
             apply_batch(&mut state, with_batch_options(parse_batch(command), |it| it.output_bytes_max = 5));
-        assert!(limit::exceeded(&outputs.unwrap()[0]).is_some(), "{command}");
+        assert!(limit::as_limit_failure(&outputs.unwrap()[0]).is_some(), "{command}");
         assert!(state == before && applied.changes.events.is_empty(), "{command}");
     }
 }
@@ -99,7 +99,7 @@ fn ordinary_redis_errors_do_not_abort_a_transaction() {
     let mut state = state_at_limits();
     let batch = mark_as_transaction(parse_batch("DEL kept | SETBIT b x 1 | DEL list"));
     let outputs = apply_batch(&mut state, batch).0.unwrap();
-    assert!(matches!(outputs[..], [CallReply::Integer(1), CallReply::Failed(_), CallReply::Integer(1)]));
+    assert!(matches!(outputs[..], [RedisReply::Integer(1), RedisReply::Failed(_), RedisReply::Integer(1)]));
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn scripts_cannot_catch_limit_errors() {
         let commands = vec![eval_call(&text)].into();
         let (outputs, _) = apply_batch(&mut state, WriteRequest { commands, ..parse_batch("GET a") });
         let output = &outputs.unwrap()[0];
-        assert!(limit::exceeded(output).is_some() && state == before, "{caught}: {output:?}");
+        assert!(limit::as_limit_failure(output).is_some() && state == before, "{caught}: {output:?}");
     }
 }
 
@@ -149,7 +149,7 @@ fn exec_runs_after_watch(before: &str, between: &str, expired_max: u32) -> bool 
     let conditions = vec![Condition { key, predicate }];
     apply_batch(&mut state, parse_batch(between));
     let stamp = LogTime(state.now().0 + 100);
-    state.apply(&CommandBatchLogEntry { stamp, expired_max, eviction: None, commands: Vec::new() });
+    state.apply(&TimestampedLogCommands { stamp, expired_max, eviction: None, commands: Vec::new() });
     let mut restored = snapshot_round_trip(&state);
     assert_eq!(restored, state);
     apply_batch(&mut restored, WriteRequest { conditions, ..parse_batch("SET k 2") }).0.is_some()

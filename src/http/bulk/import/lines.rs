@@ -15,7 +15,7 @@ use steadfast_codec::types::{Key, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
-use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -56,7 +56,7 @@ impl ImportLineReader {
 
     /// Lets other imports go first, now that all lines returned so far are written. The start of a
     /// long line keeps the permit.
-    pub(super) fn release_permit(&mut self) {
+    pub(super) fn release_permit_if_buffer_small(&mut self) {
         self.held_bytes = self.buffer.len();
         if self.held_bytes <= BUFFER_BYTES_MAX {
             // The old buffer is as large as the longest line.
@@ -296,7 +296,7 @@ impl ImportItems {
     }
 
     /// Returns a command that adds items from `start` on to a key, and the index of the next item.
-    fn build_add_call(&self, node: &Node, key: &Key, start: usize) -> (RedisCall, usize) {
+    fn build_add_call(&self, node: &Node, key: &Key, start: usize) -> (RedisOpcodeAndArgs, usize) {
         let end_of = |index: usize| self.deadlines_ms.get(index).copied().unwrap_or(0);
         let (end, mut next, mut bytes) = (end_of(start), start + 1, self.item_bytes(start));
         while next < self.len().min(start + COMMAND_ARGS_MAX / self.args_per_item())
@@ -329,7 +329,7 @@ impl ImportItems {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ImportTargetKey<'a> {
+pub(super) struct ImportKeyAndWriteOptions<'a> {
     pub(super) key: &'a Key,
     /// Whether the items are appended to the existing ones.
     pub(super) appends: bool,
@@ -352,8 +352,8 @@ impl ImportStoreError {
 }
 
 /// Fails if a call did. The others of its batch have taken effect.
-fn check_replies(outputs: &[CallReply]) -> Result<(), ImportStoreError> {
-    outputs.iter().find_map(CallReply::failure).map_or(Ok(()), |why| {
+fn check_replies(outputs: &[RedisReply]) -> Result<(), ImportStoreError> {
+    outputs.iter().find_map(RedisReply::failure).map_or(Ok(()), |why| {
         let why = format!("its key is now missing or incomplete, since items were refused ({why})");
         Err(ImportStoreError {
             problem: ErrorCode::CommandFailed.with_title("Items were not stored", why, ""),
@@ -365,15 +365,15 @@ fn check_replies(outputs: &[CallReply]) -> Result<(), ImportStoreError> {
 /// Stores a collection, a command at a time.
 pub(super) async fn store_collection(
     node: &Node,
-    place: ImportTargetKey<'_>,
+    place: ImportKeyAndWriteOptions<'_>,
     items: &[ImportItems],
     deadline: Instant,
 ) -> Result<ImportLineOutcome, ImportStoreError> {
-    let ImportTargetKey { key, appends, if_absent, expiry } = place;
+    let ImportKeyAndWriteOptions { key, appends, if_absent, expiry } = place;
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse_call(name, words).expect("these words are its own");
     // Revision 0 stands for a missing key.
-    let batch = |revision: Option<Revision>, calls: Vec<RedisCall>| {
+    let batch = |revision: Option<Revision>, calls: Vec<RedisOpcodeAndArgs>| {
         let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
         let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
         WriteRequest::batch(Vec::from_iter(condition), calls, BatchExecutionContext::default())
@@ -394,11 +394,11 @@ pub(super) async fn store_collection(
             let request = batch((if_absent && !in_part).then_some(Revision(0)), calls);
             let error = match node.write(request, deadline).await {
                 Ok(done) => {
-                    let Some(outputs) = done.body.into_outputs() else {
+                    let Some(outputs) = done.body.into_call_replies() else {
                         return Ok(ImportLineOutcome::Kept);
                     };
                     check_replies(&outputs)?;
-                    if in_part && !may_be_empty && outputs[0] == CallReply::Integer(0) {
+                    if in_part && !may_be_empty && outputs[0] == RedisReply::Integer(0) {
                         // It expired, or was evicted or deleted: the later items must not look like
                         // the whole collection.
                         let delete = vec![parse(b"DEL", vec![word()])];
@@ -412,7 +412,7 @@ pub(super) async fn store_collection(
                 }
                 Err(error) => error,
             };
-            if !back_off(&error, deadline).await {
+            if !sleep_if_overload_retryable(&error, deadline).await {
                 return Err(ImportStoreError::from_request_error(&error, node, in_part));
             }
         }
@@ -430,7 +430,7 @@ pub(super) enum ImportLineOutcome {
 
 /// Backs off if the node is overloaded, because imports have the lowest priority. Returns whether
 /// to retry.
-pub(super) async fn back_off(error: &RequestError, deadline: Instant) -> bool {
+pub(super) async fn sleep_if_overload_retryable(error: &RequestError, deadline: Instant) -> bool {
     // It was certainly not applied.
     let is_busy =
         matches!(error, RequestError::NotApplied(RequestRefusal::Overloaded { .. } | RequestRefusal::LogFull { .. }));

@@ -25,8 +25,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{
-    ImportContent, ImportExpiry, ImportItems, ImportLine, ImportLineOutcome, ImportLineReader, ImportRecord,
-    ImportStoreError, ImportTargetKey, back_off, bad_line_error,
+    ImportContent, ImportExpiry, ImportItems, ImportKeyAndWriteOptions, ImportLine, ImportLineOutcome,
+    ImportLineReader, ImportRecord, ImportStoreError, bad_line_error, sleep_if_overload_retryable,
 };
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
@@ -93,7 +93,7 @@ struct OpenImportCollection {
 #[derive(Debug, Default)]
 struct ImportLineBatch {
     /// What to store, by key.
-    puts: BTreeMap<Key, ImportKeyWrite>,
+    puts: BTreeMap<Key, ImportWinningLineForKey>,
     count: usize,
     bytes: usize,
     last_line: u64,
@@ -101,7 +101,7 @@ struct ImportLineBatch {
 
 /// The winning line for one key in a window, the only one that is written.
 #[derive(Debug)]
-struct ImportKeyWrite {
+struct ImportWinningLineForKey {
     put: ImportRecord,
     first_line: u64,
     last_line: u64,
@@ -137,13 +137,13 @@ pub(super) async fn run_import(
 
 fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
     auth::check_origin(headers)?;
-    body::check_encoding(headers)?;
+    body::reject_content_encoding(headers)?;
     let media = body::media_type(headers);
     if !media.eq_ignore_ascii_case(NDJSON) {
         let detail = format!("the Content-Type is {media:?}, not {NDJSON}");
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
-    list::require_forwarding(headers)?;
+    list::require_proxy_route_mode(headers)?;
     let query = QueryParams::parse(uri, &[QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout])?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
@@ -170,12 +170,12 @@ impl ImportJob<'_> {
             let filled = tokio::select! {
                 biased;
                 // What it has read and not written is not imported.
-                () = draining.wait() => return Err(self.shutdown_error()),
-                filled = self.fill_window(&mut window, &mut lines) => filled,
+                () = draining.wait_for_drain_or_client_eof() => return Err(self.shutdown_error()),
+                filled = self.read_lines_into_batch(&mut window, &mut lines) => filled,
             };
             // Lines before an invalid one are still imported.
             self.write_window(window).await?;
-            lines.release_permit();
+            lines.release_permit_if_buffer_small();
             if !filled.map_err(|problem| self.error_with_progress(*problem))? {
                 break;
             }
@@ -187,7 +187,7 @@ impl ImportJob<'_> {
     }
 
     /// Reads lines until the window is full, or there are no more.
-    async fn fill_window(
+    async fn read_lines_into_batch(
         &mut self,
         window: &mut ImportLineBatch,
         lines: &mut ImportLineReader,
@@ -206,7 +206,7 @@ impl ImportJob<'_> {
             };
             let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
-            let taken = self.accept_line(lines::parse_line(&text)?)?;
+            let taken = self.validate_line_into_action(lines::parse_line(&text)?)?;
             self.lines_read += 1;
             match taken {
                 ImportAction::Put(put) => {
@@ -223,7 +223,7 @@ impl ImportJob<'_> {
         Ok(true)
     }
 
-    fn accept_line(&mut self, line: ImportLine) -> Result<ImportAction, Box<Problem>> {
+    fn validate_line_into_action(&mut self, line: ImportLine) -> Result<ImportAction, Box<Problem>> {
         let first = self.lines_read == 0;
         if self.done.ended && line != ImportLine::Blank {
             return Err(bad_line_error("there is data after the end marker".to_owned()));
@@ -273,7 +273,7 @@ impl ImportJob<'_> {
         let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
         let mut last_done = 0;
         while let Some((latest, result)) = writes.next().await {
-            let ImportKeyWrite { put, first_line, last_line, others, more, .. } = latest;
+            let ImportWinningLineForKey { put, first_line, last_line, others, more, .. } = latest;
             match result {
                 Ok(result) => {
                     if let Some(last) = self.last.as_mut().filter(|last| last.key == put.key) {
@@ -294,7 +294,7 @@ impl ImportJob<'_> {
             self.done.lines = window.last_line;
             return Ok(());
         }
-        Err(self.window_error(&failed, last_done, window.last_line))
+        Err(self.batch_failures_to_problem(&failed, last_done, window.last_line))
     }
 
     fn count_outcome(&mut self, result: ImportLineOutcome) {
@@ -307,7 +307,12 @@ impl ImportJob<'_> {
 
     /// Builds the error for a failed window: the first line that may be missing, and the state of
     /// later ones.
-    fn window_error(&mut self, failed: &BTreeMap<u64, ImportStoreError>, last_done: u64, upto: u64) -> Box<Problem> {
+    fn batch_failures_to_problem(
+        &mut self,
+        failed: &BTreeMap<u64, ImportStoreError>,
+        last_done: u64,
+        upto: u64,
+    ) -> Box<Problem> {
         let (first, ImportStoreError { problem, .. }) = failed.first_key_value().expect("something failed");
         self.done.lines = first - 1;
         let problem = Problem::clone(problem);
@@ -363,7 +368,7 @@ impl ImportLineBatch {
     fn add_record(&mut self, put: ImportRecord, line: u64, if_absent: bool, now_ms: u64) {
         let expiry = |put: &ImportRecord| put.expiry.remaining_ttl(now_ms).is_ok();
         let Some(latest) = self.puts.get_mut(&put.key) else {
-            self.puts.insert(put.key.clone(), ImportKeyWrite::new(put, line));
+            self.puts.insert(put.key.clone(), ImportWinningLineForKey::new(put, line));
             return;
         };
         latest.last_line = line;
@@ -382,7 +387,7 @@ impl ImportLineBatch {
     /// Takes more items of the collection of the line before.
     fn add_more_items(&mut self, last: OpenImportCollection, items: ImportItems, line: u64) {
         match self.puts.get_mut(&last.key) {
-            Some(ImportKeyWrite {
+            Some(ImportWinningLineForKey {
                 put: ImportRecord { content: ImportContent::Items(all), .. },
                 last_line,
                 open,
@@ -397,14 +402,15 @@ impl ImportLineBatch {
             Some(_) | None if last.result == Some(ImportLineOutcome::Stored) => {
                 let OpenImportCollection { key, expiry, result: _ } = last;
                 let put = ImportRecord { key: key.clone(), content: ImportContent::Items(vec![items]), expiry };
-                self.puts.insert(key, ImportKeyWrite { more: true, ..ImportKeyWrite::new(put, line) });
+                self.puts
+                    .insert(key, ImportWinningLineForKey { more: true, ..ImportWinningLineForKey::new(put, line) });
             }
             Some(_) | None => {}
         }
     }
 }
 
-impl ImportKeyWrite {
+impl ImportWinningLineForKey {
     fn new(put: ImportRecord, line: u64) -> Self {
         let others = Vec::new();
         Self { put, first_line: line, last_line: line, others, more: false, open: true }
@@ -413,15 +419,15 @@ impl ImportKeyWrite {
 
 async fn store_key(
     node: &Node,
-    latest: &ImportKeyWrite,
+    latest: &ImportWinningLineForKey,
     if_absent: bool,
     deadline: Instant,
 ) -> Result<ImportLineOutcome, ImportStoreError> {
-    let ImportKeyWrite { put: ImportRecord { key, content, expiry }, more, .. } = latest;
+    let ImportWinningLineForKey { put: ImportRecord { key, content, expiry }, more, .. } = latest;
     let value = match content {
         ImportContent::Value(value) => value,
         ImportContent::Items(items) => {
-            let place = ImportTargetKey { key, appends: *more, if_absent, expiry: *expiry };
+            let place = ImportKeyAndWriteOptions { key, appends: *more, if_absent, expiry: *expiry };
             return lines::store_collection(node, place, items, deadline).await;
         }
     };
@@ -438,7 +444,7 @@ async fn store_key(
             }
             Err(error) => error,
         };
-        if !back_off(&error, deadline).await {
+        if !sleep_if_overload_retryable(&error, deadline).await {
             return Err(ImportStoreError::from_request_error(&error, node, false));
         }
     }
@@ -605,7 +611,7 @@ mod tests {
         let waiting = async { (second.next_line(began + second_s).await, began.elapsed().as_secs()) };
         let (waited, ()) = tokio::join!(waiting, async {
             sleep(9 * second_s).await;
-            first.release_permit();
+            first.release_permit_if_buffer_small();
         });
         assert_eq!(waited, (Ok(Some("line".into())), 9));
     }

@@ -67,25 +67,25 @@ impl RdbCollectionConverter {
             RdbCollectionItem::Element(element) => self.push_item(&[element], 0),
             RdbCollectionItem::Field { name, value, expires_at_ms } => self.push_item(&[name, value], expires_at_ms),
             RdbCollectionItem::Member { name, score } => self.push_item(&[name, format_score(score)?], 0),
-            RdbCollectionItem::StreamEntry { id, fields } => self.push_record(RECORD_ENTRY, &id, &fields, &[]),
+            RdbCollectionItem::StreamEntry { id, fields } => self.push_stream_record(RECORD_ENTRY, &id, &fields, &[]),
             RdbCollectionItem::Counters(counters) => self.counters = Some(counters),
             RdbCollectionItem::Group { name, last_id: [ms, sequence], entries_read, pending } => {
-                self.group = self.allocate_serial(&name);
+                self.group = self.next_group_or_consumer_id(&name);
                 self.unclaimed_pending = pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
                 // All ones means unknown in both formats.
                 let numbers = [self.group, ms, sequence, entries_read.unwrap_or(u64::MAX)];
-                self.push_record(RECORD_GROUP, &[], &[name], &numbers);
+                self.push_stream_record(RECORD_GROUP, &[], &[name], &numbers);
             }
             RdbCollectionItem::Consumer { name, seen_at_ms } => {
-                let consumer = self.allocate_serial(&name);
-                self.push_record(RECORD_CONSUMER, &[self.group], &[name], &[consumer, seen_at_ms]);
+                let consumer = self.next_group_or_consumer_id(&name);
+                self.push_stream_record(RECORD_CONSUMER, &[self.group], &[name], &[consumer, seen_at_ms]);
             }
             RdbCollectionItem::ConsumerPending(id) => {
                 let delivery = self.unclaimed_pending.remove(&id).ok_or_else(malformed_collection_error)?;
                 let numbers = [self.serial, delivery.delivered_at_ms, delivery.count];
-                self.push_record(RECORD_PENDING, &[self.group, id[0], id[1]], &[], &numbers);
+                self.push_stream_record(RECORD_PENDING, &[self.group, id[0], id[1]], &[], &numbers);
             }
-            RdbCollectionItem::Oversized => self.mark_item_oversized(),
+            RdbCollectionItem::Oversized => self.skip_key_for_oversized_item(),
         }
         Ok(())
     }
@@ -94,13 +94,13 @@ impl RdbCollectionConverter {
         if let Some(counters) = self.counters {
             let totals = [counters.entries_added, self.serial];
             let head = [counters.last_generated_id, counters.max_deleted_id, totals];
-            self.push_record(RECORD_HEADER, head.as_flattened(), &[], &[]);
+            self.push_stream_record(RECORD_HEADER, head.as_flattened(), &[], &[]);
         }
         self.skip_reason.map_or(RedisValue::Collection(self.lines), RedisValue::Unimportable)
     }
 
     /// Returns the number for a new group or consumer.
-    fn allocate_serial(&mut self, name: &[u8]) -> u64 {
+    fn next_group_or_consumer_id(&mut self, name: &[u8]) -> u64 {
         if KEY_BYTES_MAX < name.len() {
             let why = format!("with a group or consumer name of more than {KEY_BYTES_MAX} bytes");
             self.skip_reason = Some(why);
@@ -110,7 +110,7 @@ impl RdbCollectionConverter {
     }
 
     /// Every record is numbers, then strings, then numbers.
-    fn push_record(&mut self, kind: u8, before: &[u64], strings: &[Vec<u8>], after: &[u64]) {
+    fn push_stream_record(&mut self, kind: u8, before: &[u64], strings: &[Vec<u8>], after: &[u64]) {
         let mut record = vec![kind];
         record.extend(before.iter().flat_map(|number| number.to_be_bytes()));
         for string in strings {
@@ -128,7 +128,7 @@ impl RdbCollectionConverter {
     fn push_item(&mut self, args: &[Vec<u8>], expiry_ms: u64) {
         let bytes = args.iter().map(Vec::len).sum::<usize>();
         if PAIR_BYTES_MAX < bytes || args.iter().any(|arg| VALUE_BYTES_MAX < arg.len()) {
-            self.mark_item_oversized();
+            self.skip_key_for_oversized_item();
         } else if COLLECTION_BYTES_MAX < self.bytes {
             self.skip_reason.get_or_insert_with(too_large_reason);
         }
@@ -150,7 +150,7 @@ impl RdbCollectionConverter {
         items.extend(args.iter().map(|arg| Word::of(arg)));
     }
 
-    fn mark_item_oversized(&mut self) {
+    fn skip_key_for_oversized_item(&mut self) {
         self.skip_reason = Some(format!("with an item of more than {VALUE_BYTES_MAX} bytes"));
     }
 }

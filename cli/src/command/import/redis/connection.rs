@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
-use steadfast_rdb::LengthLimitedString;
+use steadfast_rdb::TruncatedBytesWithFullLength;
 
 use crate::api::VALUE_BYTES_MAX;
 use crate::command::error::CliError;
@@ -27,7 +27,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct RedisServerAddress {
+pub(super) struct RedisAddressAndCredentials {
     /// Its display name, without credentials.
     pub(super) name: String,
     socket: RedisSocketAddress,
@@ -42,7 +42,7 @@ enum RedisSocketAddress {
     Unix(PathBuf),
 }
 
-impl RedisServerAddress {
+impl RedisAddressAndCredentials {
     pub(super) fn parse(typed: &str) -> Result<Self, CliError> {
         let url = if typed.contains("://") { typed.into() } else { format!("redis://{typed}") };
         let url = Url::parse(&url).ok().filter(|url| url.fragment().is_none());
@@ -106,7 +106,7 @@ pub(super) struct RedisSourceConnection {
 /// A reply, or the header of an array.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RedisReplyPart {
-    String(LengthLimitedString),
+    String(TruncatedBytesWithFullLength),
     Integer(i64),
     /// An array of this many replies follows.
     Array(u64),
@@ -115,7 +115,7 @@ pub(super) enum RedisReplyPart {
 }
 
 impl RedisSourceConnection {
-    pub(super) fn open(address: &RedisServerAddress) -> io::Result<Self> {
+    pub(super) fn open(address: &RedisAddressAndCredentials) -> io::Result<Self> {
         let timeout = Some(REPLY_TIMEOUT);
         let socket: OwnedFd = match &address.socket {
             RedisSocketAddress::Unix(path) => {
@@ -152,12 +152,12 @@ impl RedisSourceConnection {
     }
 
     /// Returns the next reply, or the next part of one.
-    pub(super) fn read_reply(&mut self) -> io::Result<RedisReplyPart> {
-        self.read_reply_limited(STRING_BYTES_MAX)
+    pub(super) fn read_reply_part(&mut self) -> io::Result<RedisReplyPart> {
+        self.read_reply_part_truncating(STRING_BYTES_MAX)
     }
 
     /// The same, keeping up to `bytes_max` of a string.
-    pub(super) fn read_reply_limited(&mut self, bytes_max: u64) -> io::Result<RedisReplyPart> {
+    pub(super) fn read_reply_part_truncating(&mut self, bytes_max: u64) -> io::Result<RedisReplyPart> {
         let mut line = Vec::new();
         self.socket.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(map_timeout_error)?;
         if line.is_empty() {
@@ -179,7 +179,7 @@ impl RedisSourceConnection {
     }
 
     /// Reads a string of this length, keeping only the first `bytes_max` bytes.
-    fn read_bulk_string(&mut self, len: u64, bytes_max: u64) -> io::Result<LengthLimitedString> {
+    fn read_bulk_string(&mut self, len: u64, bytes_max: u64) -> io::Result<TruncatedBytesWithFullLength> {
         let mut head = Vec::new();
         self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(map_timeout_error)?;
         let rest = (len - head.len() as u64).saturating_add(2);
@@ -187,7 +187,7 @@ impl RedisSourceConnection {
         if passed.map_err(map_timeout_error)? < rest {
             return Err(io::Error::other("it closed the connection"));
         }
-        Ok(LengthLimitedString { head, len })
+        Ok(TruncatedBytesWithFullLength { head, len })
     }
 }
 
@@ -219,7 +219,8 @@ mod tests {
     #[test]
     fn redis_urls_parse_in_common_forms() {
         let read = |typed: &str| {
-            let RedisServerAddress { name, user, password, database, .. } = RedisServerAddress::parse(typed).ok()?;
+            let RedisAddressAndCredentials { name, user, password, database, .. } =
+                RedisAddressAndCredentials::parse(typed).ok()?;
             Some((name, user, password, database))
         };
         let of = |name: &str, user: &str, password: Option<&str>, database| {
@@ -232,11 +233,11 @@ mod tests {
         assert_eq!(read("valkey://:p@a?db=0"), of("redis://a:6379/0", "", Some("p"), Some(0)));
         assert_eq!(read("unix:///run/r%20s?db=2"), of("unix:///run/r s?db=2", "", None, Some(2)));
         for bad in ["", "http://a", "redis://", "redis://a/x", "redis://a?x=1", "redis://:s#t@a", "unix://"] {
-            let why = RedisServerAddress::parse(bad).expect_err(bad).to_text();
+            let why = RedisAddressAndCredentials::parse(bad).expect_err(bad).to_text();
             assert!(why.contains("redis://HOST:PORT"), "{bad}: {why}");
             assert!(!why.contains("s#t"), "{why}");
         }
-        let tls = RedisServerAddress::parse("rediss://:secret@a").expect_err("no TLS").to_text();
+        let tls = RedisAddressAndCredentials::parse("rediss://:secret@a").expect_err("no TLS").to_text();
         assert!(tls.contains("--rdb dump.rdb") && !tls.contains("secret"), "{tls}");
     }
 }

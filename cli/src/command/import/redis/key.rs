@@ -1,6 +1,6 @@
 //! A key of Redis, and the import lines that it becomes.
 
-use steadfast_rdb::LengthLimitedString;
+use steadfast_rdb::TruncatedBytesWithFullLength;
 
 use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -8,14 +8,14 @@ use crate::output::skipped::SkippedImportKeys;
 
 #[derive(Debug)]
 pub(super) struct ImportedRedisEntry {
-    pub(super) name: LengthLimitedString,
+    pub(super) name: TruncatedBytesWithFullLength,
     pub(super) value: RedisValue,
     pub(super) expiry: RedisExpiry,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RedisValue {
-    String(LengthLimitedString),
+    String(TruncatedBytesWithFullLength),
     /// Its lines, still without their key.
     Collection(Vec<Line>),
     /// It cannot be imported. The reason follows "left out keys".
@@ -43,7 +43,11 @@ impl ImportedRedisEntry {
     }
 }
 
-fn build_import_lines(name: &LengthLimitedString, value: RedisValue, expiry: RedisExpiry) -> Result<Vec<Line>, String> {
+fn build_import_lines(
+    name: &TruncatedBytesWithFullLength,
+    value: RedisValue,
+    expiry: RedisExpiry,
+) -> Result<Vec<Line>, String> {
     if name.len == 0 {
         return Err("whose name is empty".to_owned());
     }

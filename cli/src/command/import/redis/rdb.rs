@@ -3,7 +3,8 @@
 use std::io::{self, BufReader, ErrorKind, Read};
 
 use steadfast_rdb::{
-    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKey, RdbStringLimits, RdbValue, malformed_collection_error,
+    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKeyValueEntry, RdbStringLimits, RdbStringOrValueEncoding,
+    malformed_collection_error,
 };
 
 use super::collection::RdbCollectionConverter;
@@ -34,7 +35,7 @@ impl RdbImportSource {
         if self.has_ended {
             return None;
         }
-        let lines = self.read_lines().unwrap_or_else(|error| {
+        let lines = self.read_next_importable_key().unwrap_or_else(|error| {
             let offset = self.file.offset();
             self.error = Some(if error.kind() == ErrorKind::UnexpectedEof {
                 format!("it is truncated after {offset} bytes")
@@ -47,17 +48,19 @@ impl RdbImportSource {
         lines
     }
 
-    fn read_lines(&mut self) -> io::Result<Option<Vec<Line>>> {
-        while let Some(RdbKey { database, name, expires_at_ms, value }) = self.file.next_key()? {
+    fn read_next_importable_key(&mut self) -> io::Result<Option<Vec<Line>>> {
+        while let Some(RdbKeyValueEntry { database, name, expires_at_ms, value }) = self.file.next_key()? {
             let value = match value {
-                RdbValue::String(value) => RedisValue::String(value),
-                RdbValue::Collection(encoding) => {
+                RdbStringOrValueEncoding::String(value) => RedisValue::String(value),
+                RdbStringOrValueEncoding::Collection(encoding) => {
                     let mut lines = RdbCollectionConverter::new(encoding.kind);
                     self.file.read_collection(encoding, |item| lines.add(item))?;
                     lines.finish()
                 }
-                RdbValue::Module(name) => RedisValue::unsupported_type(&name),
-                RdbValue::Zipmap => RedisValue::Unimportable("in the hash encoding of Redis 2.4".into()),
+                RdbStringOrValueEncoding::Module(name) => RedisValue::unsupported_type(&name),
+                RdbStringOrValueEncoding::Zipmap => {
+                    RedisValue::Unimportable("in the hash encoding of Redis 2.4".into())
+                }
             };
             let expiry = expires_at_ms.map_or(RedisExpiry::Never, RedisExpiry::UnixMs);
             if database != 0 {

@@ -8,10 +8,12 @@ use std::io;
 
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
-use steadfast_rdb::LengthLimitedString;
+use steadfast_rdb::TruncatedBytesWithFullLength;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
-use super::connection::{RedisReplyPart, RedisServerAddress, RedisSourceConnection, STRING_BYTES_MAX, encode_command};
+use super::connection::{
+    RedisAddressAndCredentials, RedisReplyPart, RedisSourceConnection, STRING_BYTES_MAX, encode_command,
+};
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::rdb::decode_dumped_collection;
 use crate::api::KEY_BYTES_MAX;
@@ -71,26 +73,26 @@ pub(crate) struct RedisScanPosition {
 
 impl RedisScanPosition {
     /// Whether both positions belong to the same scan order.
-    pub(crate) fn is_same_scan(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_server_run_id(&self, other: &Self) -> bool {
         !self.run.is_empty() && self.run == other.run
     }
 }
 
 impl RedisServerScanner {
     pub(crate) fn connect(typed: &str) -> Result<Self, CliError> {
-        let address = RedisServerAddress::parse(typed)?;
+        let address = RedisAddressAndCredentials::parse(typed)?;
         let failed = |error| server_io_error(&address.name, &error);
         let mut connection = RedisSourceConnection::open(&address).map_err(failed)?;
-        log_in(&mut connection, &address)?;
+        auth_and_select_database(&mut connection, &address)?;
         let mut questions = Vec::new();
         encode_command(&mut questions, &[b"INFO"]);
         encode_command(&mut questions, &[b"PEXPIRETIME", b"steadfast"]);
         connection.send(&questions).map_err(failed)?;
-        let info = connection.read_reply().map_err(failed)?;
+        let info = connection.read_reply_part().map_err(failed)?;
         // It need not tell.
         let info = if let RedisReplyPart::String(info) = info { info.head } else { Vec::new() };
         let info = String::from_utf8_lossy(&info);
-        let tells_when = matches!(connection.read_reply().map_err(failed)?, RedisReplyPart::Integer(_));
+        let tells_when = matches!(connection.read_reply_part().map_err(failed)?, RedisReplyPart::Integer(_));
         let told = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
         let mut server = Self {
             name: address.name.clone(),
@@ -155,7 +157,7 @@ impl RedisServerScanner {
                 // Of pages between which there is no line the last one is enough.
                 self.pages.pop_back_if(|(before, _)| *before == lines);
                 let place = RedisScanPosition { run: self.run_id.clone(), cursor, left: self.skipped.clone() };
-                self.scan_page(&place.cursor).map_err(|error| server_io_error(&self.name, &error))?;
+                self.scan_page_and_queue_by_type(&place.cursor).map_err(|error| server_io_error(&self.name, &error))?;
                 self.pages.push_back((lines, place));
             } else {
                 return Ok(None);
@@ -164,16 +166,16 @@ impl RedisServerScanner {
     }
 
     /// Scans the next page, with the types and sizes of its values.
-    fn scan_page(&mut self, cursor: &str) -> io::Result<()> {
+    fn scan_page_and_queue_by_type(&mut self, cursor: &str) -> io::Result<()> {
         let mut scan = Vec::new();
         encode_command(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
         self.connection.send(&scan)?;
-        let reply = self.connection.read_reply()?;
+        let reply = self.connection.read_reply_part()?;
         if let RedisReplyPart::Error(said) = reply {
             return Err(io::Error::other(format!("it refuses SCAN: {said}")));
         }
         let (RedisReplyPart::Array(2), RedisReplyPart::String(next), RedisReplyPart::Array(count)) =
-            (reply, self.connection.read_reply()?, self.connection.read_reply()?)
+            (reply, self.connection.read_reply_part()?, self.connection.read_reply_part()?)
         else {
             return Err(unexpected_reply_error("SCAN"));
         };
@@ -181,7 +183,7 @@ impl RedisServerScanner {
         self.cursor = Some(next).filter(|next| next != "0");
         let (mut keys, mut questions) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let RedisReplyPart::String(key) = self.connection.read_reply()? else {
+            let RedisReplyPart::String(key) = self.connection.read_reply_part()? else {
                 return Err(unexpected_reply_error("SCAN"));
             };
             if (KEY_BYTES_MAX as u64) < key.len {
@@ -196,13 +198,13 @@ impl RedisServerScanner {
         }
         self.connection.send(&questions)?;
         for key in keys {
-            let kind = self.connection.read_reply()?;
+            let kind = self.connection.read_reply_part()?;
             let (len, memory) = (self.read_size_reply()?, self.read_size_reply()?);
             let held = if let RedisReplyPart::String(kind) = kind {
                 match &kind.head[..] {
                     b"none" => continue,
                     b"string" if STRING_BYTES_MAX < len => {
-                        RedisValue::String(LengthLimitedString { head: Vec::new(), len })
+                        RedisValue::String(TruncatedBytesWithFullLength { head: Vec::new(), len })
                     }
                     b"string" => {
                         self.unread_keys.push_back((key.head, RedisImportFetchMethod::GetRange, len));
@@ -218,7 +220,7 @@ impl RedisServerScanner {
                     other => RedisValue::unsupported_type(&String::from_utf8_lossy(other)),
                 }
             } else if let RedisReplyPart::Error(said) = kind {
-                refused_value(&said)
+                unimportable_from_error_reply(&said)
             } else {
                 return Err(unexpected_reply_error("TYPE"));
             };
@@ -228,7 +230,7 @@ impl RedisServerScanner {
     }
 
     fn read_size_reply(&mut self) -> io::Result<u64> {
-        let RedisReplyPart::Integer(bytes) = self.connection.read_reply()? else { return Ok(UNKNOWN_SIZE_BYTES) };
+        let RedisReplyPart::Integer(bytes) = self.connection.read_reply_part()? else { return Ok(UNKNOWN_SIZE_BYTES) };
         Ok(bytes.unsigned_abs())
     }
 
@@ -265,17 +267,17 @@ impl RedisServerScanner {
     fn read_value_replies(&mut self, fetch: RedisImportFetchMethod) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
         let mut why = None;
         for _ in 0..3 {
-            if let RedisReplyPart::Error(said) = self.connection.read_reply()? {
+            if let RedisReplyPart::Error(said) = self.connection.read_reply_part()? {
                 why = why.or(Some(said));
             }
         }
-        let reply = self.connection.read_reply()?;
+        let reply = self.connection.read_reply_part()?;
         if let RedisReplyPart::Error(said) = reply {
-            return Ok(Some((refused_value(&why.unwrap_or(said)), RedisExpiry::Never)));
+            return Ok(Some((unimportable_from_error_reply(&why.unwrap_or(said)), RedisExpiry::Never)));
         }
         let bytes_max = if fetch == RedisImportFetchMethod::Dump { COLLECTION_BYTES_MAX } else { STRING_BYTES_MAX };
         let (RedisReplyPart::Array(2), value, RedisReplyPart::Integer(ms)) =
-            (reply, self.connection.read_reply_limited(bytes_max)?, self.connection.read_reply()?)
+            (reply, self.connection.read_reply_part_truncating(bytes_max)?, self.connection.read_reply_part()?)
         else {
             return Err(unexpected_reply_error("EXEC"));
         };
@@ -283,7 +285,7 @@ impl RedisServerScanner {
             RedisReplyPart::String(value) if fetch == RedisImportFetchMethod::GetRange => RedisValue::String(value),
             RedisReplyPart::String(payload) if payload.is_whole() => decode_dumped_collection(&payload.head)?,
             RedisReplyPart::String(_) => RedisValue::Unimportable(too_large_reason()),
-            RedisReplyPart::Error(said) => refused_value(&said),
+            RedisReplyPart::Error(said) => unimportable_from_error_reply(&said),
             RedisReplyPart::Nil => return Ok(None),
             RedisReplyPart::Integer(_) | RedisReplyPart::Array(_) => return Err(unexpected_reply_error("EXEC")),
         };
@@ -298,7 +300,10 @@ impl RedisServerScanner {
 }
 
 /// Authenticates and selects the database.
-fn log_in(connection: &mut RedisSourceConnection, address: &RedisServerAddress) -> Result<(), CliError> {
+fn auth_and_select_database(
+    connection: &mut RedisSourceConnection,
+    address: &RedisAddressAndCredentials,
+) -> Result<(), CliError> {
     let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
     let mut steps: Vec<Vec<&[u8]>> = Vec::new();
     if let Some(password) = &password {
@@ -310,7 +315,7 @@ fn log_in(connection: &mut RedisSourceConnection, address: &RedisServerAddress) 
     for args in steps {
         let mut command = Vec::new();
         encode_command(&mut command, &args);
-        let reply = connection.send(&command).and_then(|()| connection.read_reply());
+        let reply = connection.send(&command).and_then(|()| connection.read_reply_part());
         if let RedisReplyPart::Error(said) = reply.map_err(|error| server_io_error(&address.name, &error))? {
             let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
             let what = format!("{} refuses this: {said}", address.name);
@@ -327,12 +332,12 @@ fn parse_keyspace_info_line(line: &str) -> Option<(u64, u64)> {
 }
 
 /// Returns a key that will be left out, so that its expiry does not matter.
-fn skipped_key(name: LengthLimitedString, value: RedisValue) -> ImportedRedisEntry {
+fn skipped_key(name: TruncatedBytesWithFullLength, value: RedisValue) -> ImportedRedisEntry {
     ImportedRedisEntry { name, value, expiry: RedisExpiry::Never }
 }
 
 /// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
-fn refused_value(said: &str) -> RedisValue {
+fn unimportable_from_error_reply(said: &str) -> RedisValue {
     let code = said.split(' ').next().unwrap_or_default();
     RedisValue::Unimportable(format!("that the server does not return ({code})"))
 }

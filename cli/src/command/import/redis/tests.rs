@@ -262,8 +262,8 @@ fn spawn_mock_redis(keys: Vec<MockRedisKey>, knows_when: bool, clients: usize) -
 
 fn serve_mock_client(client: &mut RedisSourceConnection, keys: &[MockRedisKey], knows_when: bool) {
     let mut queue: Option<Vec<Vec<u8>>> = None;
-    while let Ok(RedisReplyPart::Array(count)) = client.read_reply() {
-        let args = (0..count).map(|_| match client.read_reply() {
+    while let Ok(RedisReplyPart::Array(count)) = client.read_reply_part() {
+        let args = (0..count).map(|_| match client.read_reply_part() {
             Ok(RedisReplyPart::String(arg)) => String::from_utf8(arg.head).expect("names are text here"),
             other => panic!("{other:?} is no word"),
         });
@@ -374,8 +374,8 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
     let place: RedisScanPosition = serde_json::from_str(&kept).expect("it was kept");
     let mut again = RedisServerScanner::connect(&url).expect("it serves");
     assert!(
-        again.start_position().is_same_scan(&place)
-            && !again.start_position().is_same_scan(&RedisScanPosition::default())
+        again.start_position().has_same_server_run_id(&place)
+            && !again.start_position().has_same_server_run_id(&RedisScanPosition::default())
     );
     again.resume_from(place, ProgressBar::hidden());
     assert_eq!(before, 1);

@@ -122,7 +122,7 @@ fn a_killed_leader_is_replaced_once_its_lease_is_over() {
         let index = killed as usize - 1;
         let goes = &hosts[index].node;
         let settings = goes.inner.ctx.config.settings.clone();
-        goes.halt().await;
+        goes.stop_without_handover().await;
         let took = wait_for_leader(&hosts[(index + 1) % 3], |leader| leader != killed).await;
         assert!(settings.election_max - 2 * settings.heartbeat <= took, "{took:?}: a lease counts");
         assert!(took < settings.election_max + settings.election_min / 2, "{took:?}");

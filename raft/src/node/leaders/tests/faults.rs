@@ -112,7 +112,7 @@ impl BalancerModel {
                 if first.0 != term {
                     *first = (term, now);
                 }
-                LocalLeaderView { leading_for: now.duration_since(first.1), joint: false, followers }
+                LeaderTenureAndFollowers { leading_for: now.duration_since(first.1), joint: false, followers }
             });
             shards.push(LeaderBalancerShardInput {
                 shard: group.shard,

@@ -5,7 +5,7 @@ use steadfast_codec::CustomFieldCodec;
 use super::*;
 use crate::replica::rpc;
 use crate::replica::rpc::RaftWireFormat;
-use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest};
+use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
 use crate::snapshot::{
     DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
 };
@@ -32,7 +32,7 @@ impl SnapshotReader for NumberedChunksSnapshot {
 
 /// A store that holds just this one.
 impl SnapshotStore for NumberedChunksSnapshot {
-    fn blocking_thread(&self) -> DiskIoThreadMode {
+    fn io_thread_mode(&self) -> DiskIoThreadMode {
         DiskIoThreadMode::Runtime
     }
 
@@ -83,7 +83,7 @@ fn recording_follower(taken: &Arc<Mutex<Vec<String>>>) -> PeerRequestHandler {
             let (_, begin) = decode_request::<SnapshotBeginRequest>(body).unwrap();
             (format!("begin {}", begin.manifest.position), encode_response(&()))
         } else if incoming.kind == PeerRequestKind::SnapshotChunk {
-            let (_, chunk) = decode_request::<SnapshotChunkRequest>(body).unwrap();
+            let (_, chunk) = decode_request::<SnapshotChunkPush>(body).unwrap();
             assert_eq!(chunk.bytes, chunk.number.to_be_bytes()[..]);
             (format!("chunk {}", chunk.number), encode_response(&()))
         } else {

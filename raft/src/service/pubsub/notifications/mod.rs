@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{PubSubBroker, SubscriptionKind};
 use crate::service::Node;
-use crate::service::watch::{PrefixWatch, WatchItem};
+use crate::service::watch::{PrefixWatch, WatchEventOrGap};
 use crate::sys::runtime::watch;
 use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
 use crate::transport::peer::PeerHandle;
@@ -32,8 +32,8 @@ mod names;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyspaceNotifications {
-    setting: watch::FifoWatchSender<VersionedNotifyFlags>,
-    is_watching: watch::FifoWatchSender<bool>,
+    setting: watch::LatestValueSender<VersionedNotifyFlags>,
+    is_watching: watch::LatestValueSender<bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,7 +117,7 @@ pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
             tokio::select! {
                 biased;
                 () = notifications.wait_until_disabled() => {}
-                () = channels.notify_all_shards() => {}
+                () = channels.publish_events_of_all_shards() => {}
             }
             notifications.is_watching.send_replace(false);
         }
@@ -137,14 +137,14 @@ impl PubSubBroker {
         join_all(self.ctx.transport().peers().into_iter().filter(super::supports_pubsub).map(send)).await;
     }
 
-    pub(crate) async fn handle_notify_flags(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) async fn adopt_peer_notify_flags(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         self.notifications.adopt_setting(VersionedNotifyFlags::decode(body)?).await;
         Ok(Bytes::new())
     }
 
     /// Returns only while the cluster's map is not known.
-    async fn notify_all_shards(&self) {
-        let Ok(shards) = self.replicas.data_shards() else {
+    async fn publish_events_of_all_shards(&self) {
+        let Ok(shards) = self.replicas.all_data_shard_ids_in_cluster() else {
             return sleep(limits::WATCH_RETRY_INTERVAL).await;
         };
         let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
@@ -169,14 +169,14 @@ impl PubSubBroker {
                 continue;
             };
             match open.next().await {
-                Ok(Some(WatchItem::Event(_, event))) => self.publish_keyspace_event(&event),
-                Ok(Some(WatchItem::Gap(_)))
+                Ok(Some(WatchEventOrGap::Event(_, event))) => self.publish_keyspace_event(&event),
+                Ok(Some(WatchEventOrGap::Gap(_)))
                     if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
                 {
                     tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
                     warned = Some(Instant::now());
                 }
-                Ok(Some(WatchItem::Gap(_)) | None) => {}
+                Ok(Some(WatchEventOrGap::Gap(_)) | None) => {}
                 // The watch keeps its position, and catches up when the shard is back.
                 Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
@@ -185,7 +185,10 @@ impl PubSubBroker {
 
     fn publish_keyspace_event(&self, event: &KeyEvent) {
         let registry = &self.registry;
-        if registry.name_count(SubscriptionKind::Channel) + registry.name_count(SubscriptionKind::Pattern) == 0 {
+        if registry.distinct_channel_count(SubscriptionKind::Channel)
+            + registry.distinct_channel_count(SubscriptionKind::Pattern)
+            == 0
+        {
             return;
         }
         let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());

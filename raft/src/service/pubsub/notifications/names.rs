@@ -14,7 +14,7 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = Keyspa
             let takes_ttl = matches!(operation, "SET" | "SETEX" | "PSETEX" | "INCRBY");
             [
                 created.then(|| (b'n', "new".into())),
-                write_notification(operation, new_deadline),
+                notification_for_command(operation, new_deadline),
                 (takes_ttl && new_deadline).then(|| (b'g', "expire".into())),
             ]
         }
@@ -23,7 +23,7 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = Keyspa
         KeyEffect::Evicted => single_notification(b'e', "evicted"),
         KeyEffect::Expired if operation != FIELD_EXPIRY => single_notification(b'x', "expired"),
         KeyEffect::Emptied | KeyEffect::Expired => {
-            [write_notification(operation, false), Some((b'g', "del".into())), None]
+            [notification_for_command(operation, false), Some((b'g', "del".into())), None]
         }
     };
     names.into_iter().flatten()
@@ -33,7 +33,7 @@ fn single_notification(class: u8, name: &'static str) -> [Option<KeyspaceEventCl
     [Some((class, name.into())), None, None]
 }
 
-fn write_notification(operation: &str, new_deadline: bool) -> Option<KeyspaceEventClassAndName> {
+fn notification_for_command(operation: &str, new_deadline: bool) -> Option<KeyspaceEventClassAndName> {
     let (class, name) = match operation {
         "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "BITOP" => (b'$', "set"),
         "INCR" | "DECR" | "INCRBY" | "DECRBY" => (b'$', "incrby"),

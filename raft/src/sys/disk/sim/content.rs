@@ -86,7 +86,7 @@ impl SimFileContent {
     }
 
     /// Simulates a failed sync as Linux does: dirty data is marked clean, so the next sync does not retry it.
-    pub(super) fn fail_sync(&mut self) {
+    pub(super) fn clear_dirty_without_persisting(&mut self) {
         self.dirty.clear();
         self.len_dirty = false;
     }

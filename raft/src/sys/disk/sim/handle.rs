@@ -32,10 +32,10 @@ impl SimFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut machine = self.lock_disk_state()?;
-        let fails = machine.count_sync()?;
+        let fails = machine.count_sync_and_check_if_fails()?;
         let mut content = tree::lock(&self.file);
         if fails {
-            content.fail_sync();
+            content.clear_dirty_without_persisting();
             return Err(injected_sync_error());
         }
         content.sync();
@@ -73,7 +73,7 @@ impl DiskFile for SimFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut content = tree::lock(&self.file);
-        if let Err(error) = machine.begin_change() {
+        if let Err(error) = machine.check_injected_write_faults() {
             let written = machine.rng.random_range(0..=bytes.len());
             content.write_at(&bytes[..written], offset);
             return Err(error);

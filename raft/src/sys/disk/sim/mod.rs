@@ -25,10 +25,10 @@
 //!    sync succeeds and yet does not make them durable, as on Linux.
 //! 5. *Processes.* [`SimDisk::kill_process`] ends the process: what it wrote stays, its locks are free, its handles
 //!    fail. [`SimDisk::die_after`] ends it in the middle of an operation; a write then reaches the page cache in part.
-//! 6. *Full disks.* [`SimDisk::set_free_bytes`] bounds the bytes of all named files, and [`SimDisk::set_refusal`] makes
+//! 6. *Full disks.* [`SimDisk::set_free_bytes`] bounds the bytes of all named files, and [`SimDisk::set_failure_mode`] makes
 //!    it reject new files, or all changes, whatever space seems free.
-//! 7. *Threads.* After [`SimDisk::set_blocking`] it is used like a real disk, by threads that may block. Use by a
-//!    thread that must not is detected ([`SimDisk::forbid_current_thread`]).
+//! 7. *Threads.* After [`SimDisk::require_blocking_io_thread`] it is used like a real disk, by threads that may block. Use by a
+//!    thread that must not is detected ([`SimDisk::flag_io_from_current_thread`]).
 //!
 //! Everything random comes from one seed, and nothing depends on the order of a hash map, so the
 //! same calls give the same disk.
@@ -139,7 +139,7 @@ impl SimDiskState {
     }
 
     /// Counts one change towards the death of the process.
-    fn begin_change(&mut self) -> io::Result<()> {
+    fn check_injected_write_faults(&mut self) -> io::Result<()> {
         if let SimDiskFailureMode::Changes(error) = self.refused {
             return Err(io::Error::from_raw_os_error(error));
         }
@@ -152,7 +152,7 @@ impl SimDiskState {
     }
 
     /// Takes a sync as the next change, and returns whether it is to fail.
-    fn count_sync(&mut self) -> io::Result<bool> {
+    fn count_sync_and_check_if_fails(&mut self) -> io::Result<bool> {
         self.count_toward_death()?;
         self.counts.syncs += 1;
         Ok(std::mem::take(&mut self.fail_next_sync))
@@ -168,7 +168,7 @@ impl SimDiskState {
     }
 
     fn create_file(&mut self, folder: &SimDirectoryRef, name: &std::ffi::OsStr) -> io::Result<tree::SimFileRef> {
-        self.begin_change()?;
+        self.check_injected_write_faults()?;
         if let SimDiskFailureMode::FileCreation(error) = self.refused {
             return Err(io::Error::from_raw_os_error(error));
         }
@@ -245,22 +245,22 @@ impl SimDisk {
     }
 
     /// Makes it refuse this from now on, whatever space is free.
-    pub fn set_refusal(&self, refused: SimDiskFailureMode) {
+    pub fn set_failure_mode(&self, refused: SimDiskFailureMode) {
         self.lock_state().refused = refused;
     }
 
     /// Makes it count as a real, blocking disk. Call it before a node starts: its log is then written by a thread.
-    pub fn set_blocking(&self) {
+    pub fn require_blocking_io_thread(&self) {
         self.lock_state().is_blocking = true;
     }
 
     /// Records every disk call that the current thread makes from now on.
-    pub fn forbid_current_thread(&self) {
+    pub fn flag_io_from_current_thread(&self) {
         self.lock_state().forbidden_thread = Some(std::thread::current().id());
     }
 
     /// Returns the call sites where the forbidden thread used the disk.
-    pub fn forbidden_calls(&self) -> Vec<String> {
+    pub fn forbidden_io_backtraces(&self) -> Vec<String> {
         self.lock_state().forbidden_calls.clone()
     }
 
@@ -371,13 +371,13 @@ impl Disk for SimDisk {
 
     fn create_dir_all(&self, directory: &Path) -> io::Result<()> {
         let mut machine = self.lock_state();
-        machine.begin_change()?;
+        machine.check_injected_write_faults()?;
         tree::create_dir_all(&machine.root, directory)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut machine = self.lock_state();
-        machine.begin_change()?;
+        machine.check_injected_write_faults()?;
         let (folder, from) = tree::find_parent(&machine.root, from)?;
         let (target, to) = tree::find_parent(&machine.root, to)?;
         if !Arc::ptr_eq(&folder, &target) {
@@ -397,7 +397,7 @@ impl Disk for SimDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut machine = self.lock_state();
-        machine.begin_change()?;
+        machine.check_injected_write_faults()?;
         tree::find_file(&machine.root, path)?;
         let (folder, name) = tree::find_parent(&machine.root, path)?;
         tree::lock(&folder).apply_change(SimDirectoryChange::Remove(name.to_owned()));
@@ -406,7 +406,7 @@ impl Disk for SimDisk {
 
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()> {
         let mut machine = self.lock_state();
-        machine.begin_change()?;
+        machine.check_injected_write_faults()?;
         let removed = tree::find_directory(&machine.root, directory)?;
         let (folder, name) = tree::find_parent(&machine.root, directory)?;
         tree::lock(&removed).clear();
@@ -417,7 +417,7 @@ impl Disk for SimDisk {
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
         let mut machine = self.lock_state();
         let folder = tree::find_directory(&machine.root, directory)?;
-        if machine.count_sync()? {
+        if machine.count_sync_and_check_if_fails()? {
             return Err(injected_sync_error());
         }
         if !Mutant::NoDirectoryFsync.is_enabled() {

@@ -344,15 +344,15 @@ fn sim_disk_is_deterministic_per_seed_and_counts_calls() {
 #[test]
 fn sim_disk_returns_injected_errors_regardless_of_free_space() {
     let (disk, file) = disk_with_file(1, b"1234");
-    disk.set_refusal(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
+    disk.set_failure_mode(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
     let error = disk.create(&file_path("new")).unwrap_err();
     assert!(is_out_of_descriptors(&error) && !is_disk_full(&error), "{error}");
     file.write_at(b"5", 4).unwrap();
-    disk.set_refusal(SimDiskFailureMode::Changes(Errno::ROFS.raw_os_error()));
+    disk.set_failure_mode(SimDiskFailureMode::Changes(Errno::ROFS.raw_os_error()));
     let error = file.write_at(b"6", 5).unwrap_err();
     assert!(is_disk_full(&error) && !is_out_of_descriptors(&error), "{error}");
     assert!(disk.remove_file(Path::new(FILE)).is_err());
-    disk.set_refusal(SimDiskFailureMode::Nothing);
+    disk.set_failure_mode(SimDiskFailureMode::Nothing);
     file.write_at(b"6", 5).unwrap();
     assert_eq!(read_file(&disk, FILE), b"123456");
 }
@@ -360,14 +360,14 @@ fn sim_disk_returns_injected_errors_regardless_of_free_space() {
 #[test]
 fn disk_calls_from_a_forbidden_thread_are_recorded() {
     let (disk, file) = disk_with_file(1, b"1234");
-    assert_eq!(disk.blocking_thread(), DiskIoThreadMode::Runtime);
-    disk.set_blocking();
-    assert_eq!(disk.blocking_thread(), DiskIoThreadMode::Blocking);
-    disk.forbid_current_thread();
+    assert_eq!(disk.io_thread_mode(), DiskIoThreadMode::Runtime);
+    disk.require_blocking_io_thread();
+    assert_eq!(disk.io_thread_mode(), DiskIoThreadMode::Blocking);
+    disk.flag_io_from_current_thread();
     std::thread::scope(|scope| {
         scope.spawn(|| file.sync_data().unwrap());
     });
-    assert!(disk.forbidden_calls().is_empty());
+    assert!(disk.forbidden_io_backtraces().is_empty());
     file.sync_data().unwrap();
-    assert!(!disk.forbidden_calls().is_empty());
+    assert!(!disk.forbidden_io_backtraces().is_empty());
 }

@@ -1,15 +1,15 @@
 //! Creating Bloom filters, and adding to them.
 //!
-//! Commands that add are [`CommandHandler::Copy`]: a short item may allocate a whole block.
+//! Commands that add are [`CommandParserByKind::Copy`]: a short item may allocate a whole block.
 
 use steadfast_codec::types::{Key, Value};
 
 use super::get::NOT_FOUND;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::bloom::{
@@ -22,11 +22,11 @@ pub(crate) const BF_RESERVE: CommandSpec = CommandSpec {
     summary: "Creates an empty Bloom filter.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
-        let (key, hashes, capacity) = (args.next_key()?, parse_error_rate(args)?, parse_capacity(args)?);
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
+        let (key, hashes, capacity) = (args.next_key()?, parse_error_rate_as_hash_count(args)?, parse_capacity(args)?);
         let (mut factor, mut scales) = (None, true);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "EXPANSION" => factor = Some(parse_expansion(args)?),
                 "NONSCALING" => scales = false,
@@ -41,7 +41,7 @@ pub(crate) const BF_RESERVE: CommandSpec = CommandSpec {
         let header = BloomHeader { capacity, expansion, hashes, items: 0 };
         Ok(Box::new(move |edit| {
             let is_new = edit.update_collection(&key, |filter: &mut Bloom| Ok(filter.init_if_new(header)))?;
-            if is_new { Ok(CallReply::Done) } else { Err("item exists".into()) }
+            if is_new { Ok(RedisReply::Done) } else { Err("item exists".into()) }
         }))
     }),
 };
@@ -52,13 +52,13 @@ pub(crate) const BF_ADD: CommandSpec = CommandSpec {
     summary: "Adds an item to a Bloom filter and returns whether it is new.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Copy(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Copy(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |filter: &mut Bloom| {
                 filter.init_if_new(BloomHeader::DEFAULT);
-                Ok(CallReply::Integer(filter.add(item.as_bytes())?.into()))
+                Ok(RedisReply::Integer(filter.add(item.as_bytes())?.into()))
             })
         }))
     }),
@@ -70,9 +70,9 @@ pub(crate) const BF_MADD: CommandSpec = CommandSpec {
     summary: "Adds items to a Bloom filter and returns whether each is new.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| {
-        Ok(add_items(args.next_key()?, Some(BloomHeader::DEFAULT), args.remaining_values()?))
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| {
+        Ok(build_bloom_add_command(args.next_key()?, Some(BloomHeader::DEFAULT), args.remaining_values()?))
     }),
 };
 
@@ -80,13 +80,13 @@ pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
     name: "BF.INSERT",
     synopsis: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
     summary: "Like BF.MADD, but creates a missing filter with these parameters.",
-    handler: CommandHandler::Copy(|args| {
+    handler: CommandParserByKind::Copy(|args| {
         let key = args.next_key()?;
         let (mut header, mut creates, mut scales) = (BloomHeader::DEFAULT, true, true);
         loop {
-            match args.next_option().ok_or_else(|| args.arity_error())?.as_str() {
+            match args.next_word_uppercased().ok_or_else(|| args.arity_error())?.as_str() {
                 "CAPACITY" => header.capacity = parse_capacity(args)?,
-                "ERROR" => header.hashes = parse_error_rate(args)?,
+                "ERROR" => header.hashes = parse_error_rate_as_hash_count(args)?,
                 "EXPANSION" => header.expansion = parse_expansion(args)?,
                 "NOCREATE" => creates = false,
                 "NONSCALING" => scales = false,
@@ -97,7 +97,7 @@ pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
         if !scales {
             header.expansion = 0;
         }
-        Ok(add_items(key, creates.then_some(header), args.remaining_values()?))
+        Ok(build_bloom_add_command(key, creates.then_some(header), args.remaining_values()?))
     }),
     ..BF_MADD
 };
@@ -105,7 +105,7 @@ pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
 pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
     name: "BF.LOAD",
     summary: "Restores a Bloom filter from the output of ITEMS, in order.",
-    handler: CommandHandler::Write(|args| {
+    handler: CommandParserByKind::Write(|args| {
         let (key, records) = (args.next_key()?, args.remaining_values()?);
         if !records.iter().all(|record| is_valid_record(record.as_bytes())) {
             return Err("an item is not part of a Bloom filter, as ITEMS returns them".into());
@@ -116,7 +116,7 @@ pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
                     return Err(NOT_FOUND.into());
                 }
                 records.iter().for_each(|record| filter.put_record(record.as_bytes()));
-                Ok(CallReply::Done)
+                Ok(RedisReply::Done)
             })
         }))
     }),
@@ -124,7 +124,7 @@ pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
 };
 
 /// Adds items until the filter is full; the reply then ends with the error. `new` is for a missing filter.
-fn add_items(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteCommandFn {
+fn build_bloom_add_command(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteCommandFn {
     Box::new(move |edit| {
         edit.update_collection(&key, |filter: &mut Bloom| {
             if filter.records().is_empty() {
@@ -132,17 +132,17 @@ fn add_items(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteComm
             }
             let mut replies = Vec::new();
             let added = items.iter().try_for_each(|item| {
-                filter.add(item.as_bytes()).map(|new| replies.push(CallReply::Integer(new.into())))
+                filter.add(item.as_bytes()).map(|new| replies.push(RedisReply::Integer(new.into())))
             });
             // Not `Failed`: the items before it stay.
-            replies.extend(added.err().map(|full| CallReply::Error(full.to_string())));
-            Ok(CallReply::List(replies))
+            replies.extend(added.err().map(|full| RedisReply::Error(full.to_string())));
+            Ok(RedisReply::List(replies))
         })
     })
 }
 
 /// Takes an error rate, and returns how often 1 must be halved to reach it. Halving is exact; a logarithm is not.
-fn parse_error_rate(args: &mut RedisArgParser<'_>) -> Result<u8, Failure> {
+fn parse_error_rate_as_hash_count(args: &mut RedisArgParser<'_>) -> Result<u8, Failure> {
     let rate = parse_float(args.next_bytes()?).or(Err("bad error rate"))?;
     if rate <= 0.0 || 1.0 <= rate {
         return Err("error rate must be in the range (0.000000, 1.000000)".into());

@@ -2,9 +2,9 @@
 
 use steadfast_codec::types::Value;
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::bloom::Bloom;
 
@@ -25,8 +25,8 @@ pub(crate) const BF_EXISTS: CommandSpec = CommandSpec {
     summary: "Returns 1 if an item was probably added to a Bloom filter, and 0 if it certainly was not.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| Ok(exists_reply(view.get_typed(&key)?, &item))))
     }),
@@ -36,11 +36,11 @@ pub(crate) const BF_MEXISTS: CommandSpec = CommandSpec {
     name: "BF.MEXISTS",
     synopsis: "key item [item ...]",
     summary: "Like BF.EXISTS, for multiple items.",
-    handler: CommandHandler::Read(|args| {
+    handler: CommandParserByKind::Read(|args| {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let filter = view.get_typed(&key)?;
-            Ok(CallReply::List(items.iter().map(|item| exists_reply(filter, item)).collect()))
+            Ok(RedisReply::List(items.iter().map(|item| exists_reply(filter, item)).collect()))
         }))
     }),
     ..BF_EXISTS
@@ -52,8 +52,8 @@ pub(crate) const BF_CARD: CommandSpec = CommandSpec {
     summary: "Returns the number of unique items added to a Bloom filter.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             Ok(integer_reply(view.get_typed::<Bloom>(&key)?.map_or(0, |filter| filter.header().items)))
@@ -67,10 +67,10 @@ pub(crate) const BF_INFO: CommandSpec = CommandSpec {
     summary: "Returns a Bloom filter's capacity, allocated bytes, sub-filters, items and expansion rate, or one of them.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
-        let field = args.next_option().map(|option| FIELDS.iter().position(|it| it.0 == option));
+        let field = args.next_word_uppercased().map(|option| FIELDS.iter().position(|it| it.0 == option));
         let field = field.map(|at| at.ok_or("Invalid information value")).transpose()?;
         Ok(Box::new(move |view| {
             let filter = view.get_typed::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
@@ -80,21 +80,21 @@ pub(crate) const BF_INFO: CommandSpec = CommandSpec {
                 integer_reply(filter.records().bytes()),
                 integer_reply(header.layers().count() as u64),
                 integer_reply(header.items),
-                if header.expansion == 0 { CallReply::Nil } else { integer_reply(header.expansion.into()) },
+                if header.expansion == 0 { RedisReply::Nil } else { integer_reply(header.expansion.into()) },
             ];
-            let labels = FIELDS.iter().map(|(_, label)| CallReply::Status((*label).into()));
+            let labels = FIELDS.iter().map(|(_, label)| RedisReply::Status((*label).into()));
             Ok(match field {
-                Some(at) => CallReply::List(vec![values[at].clone()]),
-                None => CallReply::Map(labels.zip(values).collect()),
+                Some(at) => RedisReply::List(vec![values[at].clone()]),
+                None => RedisReply::Map(labels.zip(values).collect()),
             })
         }))
     }),
 };
 
-fn exists_reply(filter: Option<&Bloom>, item: &Value) -> CallReply {
-    CallReply::Integer(filter.is_some_and(|filter| filter.contains(item.as_bytes())).into())
+fn exists_reply(filter: Option<&Bloom>, item: &Value) -> RedisReply {
+    RedisReply::Integer(filter.is_some_and(|filter| filter.contains(item.as_bytes())).into())
 }
 
-fn integer_reply(number: u64) -> CallReply {
-    CallReply::Integer(number.cast_signed())
+fn integer_reply(number: u64) -> RedisReply {
+    RedisReply::Integer(number.cast_signed())
 }

@@ -7,10 +7,10 @@ use steadfast_codec::types::{LogTime, Value};
 
 use super::HashReadView;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, RedisArgParser, SECOND_MS, parse_integer};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::key::expire::ExpireCondition;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
 use crate::values::hash::{FIELD_DEADLINE_MAX, Hash};
@@ -21,15 +21,15 @@ pub(crate) const HEXPIRE: CommandSpec = CommandSpec {
     summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::In)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::In)),
 };
 
 pub(crate) const HPEXPIRE: CommandSpec = CommandSpec {
     name: "HPEXPIRE",
     synopsis: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, in milliseconds.",
-    handler: CommandHandler::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::In)),
+    handler: CommandParserByKind::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::In)),
     ..HEXPIRE
 };
 
@@ -37,7 +37,7 @@ pub(crate) const HEXPIREAT: CommandSpec = CommandSpec {
     name: "HEXPIREAT",
     synopsis: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, with a Unix time in seconds.",
-    handler: CommandHandler::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::At)),
+    handler: CommandParserByKind::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::At)),
     ..HEXPIRE
 };
 
@@ -45,7 +45,7 @@ pub(crate) const HPEXPIREAT: CommandSpec = CommandSpec {
     name: "HPEXPIREAT",
     synopsis: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIREAT, in milliseconds.",
-    handler: CommandHandler::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::At)),
+    handler: CommandParserByKind::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::At)),
     ..HEXPIREAT
 };
 
@@ -55,8 +55,8 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
     summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -66,9 +66,9 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
                     field if hash.persist(field) => DEADLINE_SET,
                     _ => NO_TTL,
                 };
-                Ok(fields.iter().map(persist).map(CallReply::Integer).collect())
+                Ok(fields.iter().map(persist).map(RedisReply::Integer).collect())
             });
-            Ok(CallReply::List(persisted?))
+            Ok(RedisReply::List(persisted?))
         }))
     }),
 };
@@ -76,28 +76,28 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
 pub(crate) const HTTL: CommandSpec = CommandSpec {
     name: "HTTL",
     summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
-    handler: CommandHandler::Read(|args| parse_httl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
+    handler: CommandParserByKind::Read(|args| parse_httl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
     ..HPERSIST
 };
 
 pub(crate) const HPTTL: CommandSpec = CommandSpec {
     name: "HPTTL",
     summary: "Like HTTL, in milliseconds.",
-    handler: CommandHandler::Read(|args| parse_httl(args, u64::saturating_sub)),
+    handler: CommandParserByKind::Read(|args| parse_httl(args, u64::saturating_sub)),
     ..HTTL
 };
 
 pub(crate) const HEXPIRETIME: CommandSpec = CommandSpec {
     name: "HEXPIRETIME",
     summary: "Returns the expiry of hash fields as a Unix time in seconds: -1 if none, -2 if missing.",
-    handler: CommandHandler::Read(|args| parse_httl(args, |end, _now| end.div_ceil(1_000))),
+    handler: CommandParserByKind::Read(|args| parse_httl(args, |end, _now| end.div_ceil(1_000))),
     ..HPERSIST
 };
 
 pub(crate) const HPEXPIRETIME: CommandSpec = CommandSpec {
     name: "HPEXPIRETIME",
     summary: "Like HEXPIRETIME, in milliseconds.",
-    handler: CommandHandler::Read(|args| parse_httl(args, |end, _now| end)),
+    handler: CommandParserByKind::Read(|args| parse_httl(args, |end, _now| end)),
     ..HEXPIRETIME
 };
 
@@ -107,8 +107,8 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
     summary: "Returns the values of hash fields and sets their expiry.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Names)?);
         Ok(Box::new(move |edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
@@ -122,7 +122,7 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
                 }
                 Ok(values)
             });
-            Ok(CallReply::List(values?))
+            Ok(RedisReply::List(values?))
         }))
     }),
 };
@@ -130,7 +130,7 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
 pub(crate) const HGETDEL: CommandSpec = CommandSpec {
     name: "HGETDEL",
     summary: "Returns the values of hash fields and deletes them.",
-    handler: CommandHandler::Write(|args| {
+    handler: CommandParserByKind::Write(|args| {
         let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
         Ok(Box::new(move |edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
@@ -139,7 +139,7 @@ pub(crate) const HGETDEL: CommandSpec = CommandSpec {
                 let mut gone = BTreeSet::new();
                 let values = fields.iter().map(|field| {
                     let is_there = gone.insert(field.as_bytes());
-                    let value = if is_there { field_reply(hash, field, now) } else { CallReply::Nil };
+                    let value = if is_there { field_reply(hash, field, now) } else { RedisReply::Nil };
                     room.charge_reply(value, TOO_LARGE_HINT)
                 });
                 let values = values.collect::<Result<_, _>>()?;
@@ -148,7 +148,7 @@ pub(crate) const HGETDEL: CommandSpec = CommandSpec {
                 }
                 Ok(values)
             });
-            Ok(CallReply::List(values?))
+            Ok(RedisReply::List(values?))
         }))
     }),
     ..HPERSIST
@@ -160,8 +160,8 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
     summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Pairs)?);
         Ok(Box::new(move |edit| {
             let (now, (pairs, _)) = (edit.now(), asked.fields.as_chunks());
@@ -176,7 +176,7 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
                 }
                 Ok(true)
             });
-            Ok(CallReply::Integer(may?.into()))
+            Ok(RedisReply::Integer(may?.into()))
         }))
     }),
 };
@@ -191,12 +191,12 @@ const FIELD_DELETED: i64 = 2;
 const TOO_LARGE_HINT: &str = "ask for fewer fields at once";
 const FIELDS_MISPLACED: &str = "Mandatory argument FIELDS is missing or not at the right position";
 
-fn field_reply(hash: &Hash, field: &Value, now: LogTime) -> CallReply {
+fn field_reply(hash: &Hash, field: &Value, now: LogTime) -> RedisReply {
     let value = hash.get(field.as_bytes(), now);
-    value.map_or(CallReply::Nil, |value| CallReply::Bytes(value.to_bytes()))
+    value.map_or(RedisReply::Nil, |value| RedisReply::Bytes(value.to_bytes()))
 }
 
-fn set_field_deadline(hash: &mut Hash, field: &[u8], end: LogTime, now: LogTime) -> i64 {
+fn set_deadline_or_delete_field(hash: &mut Hash, field: &[u8], end: LogTime, now: LogTime) -> i64 {
     if now < end {
         hash.set_field_deadline(field, end);
         DEADLINE_SET
@@ -244,11 +244,11 @@ fn parse_hexpire(
             let expire = |field: &Value| match field.as_bytes() {
                 field if hash.get(field, now).is_none() => NO_FIELD,
                 field if !only.allows(hash.field_deadline(field), end) => CONDITION_FAILED,
-                field => set_field_deadline(hash, field, end, now),
+                field => set_deadline_or_delete_field(hash, field, end, now),
             };
-            Ok(fields.iter().map(expire).map(CallReply::Integer).collect())
+            Ok(fields.iter().map(expire).map(RedisReply::Integer).collect())
         });
-        Ok(CallReply::List(set?))
+        Ok(RedisReply::List(set?))
     }))
 }
 
@@ -261,7 +261,7 @@ fn parse_httl(args: &mut RedisArgParser<'_>, show: fn(u64, u64) -> u64) -> Resul
             let Some(hash) = hash.filter(|hash| hash.get(field).is_some()) else { return NO_FIELD };
             hash.field_deadline(field).map_or(NO_TTL, |end| show(end.0, now.0).cast_signed())
         };
-        Ok(CallReply::List(fields.iter().map(left).map(CallReply::Integer).collect()))
+        Ok(RedisReply::List(fields.iter().map(left).map(RedisReply::Integer).collect()))
     }))
 }
 
@@ -270,7 +270,7 @@ fn parse_trailing_fields(args: &mut RedisArgParser<'_>) -> Result<Vec<Value>, Fa
     if args.remaining() < 3 {
         return Err(args.arity_error());
     }
-    if args.next_option().as_deref() != Some("FIELDS") {
+    if args.next_word_uppercased().as_deref() != Some("FIELDS") {
         return Err(FIELDS_MISPLACED.into());
     }
     let count = parse_integer(args.next_bytes()?).filter(|count| 0 < *count);
@@ -334,7 +334,7 @@ impl FieldExpiry {
                 hash.persist(field);
             }
             Self::At(moment) => {
-                set_field_deadline(hash, field, moment.to_deadline(now).min(FIELD_DEADLINE_MAX), now);
+                set_deadline_or_delete_field(hash, field, moment.to_deadline(now).min(FIELD_DEADLINE_MAX), now);
             }
         }
     }

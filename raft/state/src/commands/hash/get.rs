@@ -4,10 +4,10 @@ use steadfast_codec::types::Key;
 
 use super::HashReadView;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::scan::ScannedCollection;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, scan};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -22,8 +22,8 @@ pub(crate) const HGET: CommandSpec = CommandSpec {
     summary: "Returns the value of a hash field.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.value_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
@@ -38,8 +38,8 @@ pub(crate) const HMGET: CommandSpec = CommandSpec {
     summary: "Returns the values of multiple hash fields.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, fields) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
@@ -47,7 +47,7 @@ pub(crate) const HMGET: CommandSpec = CommandSpec {
                 let found = value_reply(hash.and_then(|hash| hash.get(field.as_bytes())));
                 room.charge_reply(found, "ask for fewer fields at once")
             });
-            Ok(CallReply::List(values.collect::<Result<_, _>>()?))
+            Ok(RedisReply::List(values.collect::<Result<_, _>>()?))
         }))
     }),
 };
@@ -58,16 +58,16 @@ pub(crate) const HGETALL: CommandSpec = CommandSpec {
     summary: "Returns all fields and values of a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
             let pairs = hash.into_iter().flat_map(|hash| hash.iter()).map(|FieldPair { name, value }| {
-                let name = room.charge_reply(CallReply::Bytes(name.to_bytes()), TOO_LARGE_HINT)?;
-                Ok((name, room.charge_reply(CallReply::Bytes(value.to_bytes()), TOO_LARGE_HINT)?))
+                let name = room.charge_reply(RedisReply::Bytes(name.to_bytes()), TOO_LARGE_HINT)?;
+                Ok((name, room.charge_reply(RedisReply::Bytes(value.to_bytes()), TOO_LARGE_HINT)?))
             });
-            Ok(CallReply::Map(pairs.collect::<Result<_, Failure>>()?))
+            Ok(RedisReply::Map(pairs.collect::<Result<_, Failure>>()?))
         }))
     }),
 };
@@ -78,8 +78,8 @@ pub(crate) const HKEYS: CommandSpec = CommandSpec {
     summary: "Returns all field names of a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.name)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.name)),
 };
 
 pub(crate) const HVALS: CommandSpec = CommandSpec {
@@ -88,8 +88,8 @@ pub(crate) const HVALS: CommandSpec = CommandSpec {
     summary: "Returns all values of a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.value)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.value)),
 };
 
 pub(crate) const HLEN: CommandSpec = CommandSpec {
@@ -98,11 +98,11 @@ pub(crate) const HLEN: CommandSpec = CommandSpec {
     summary: "Returns the number of fields in a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            Ok(CallReply::from_count(HashReadView::find(view, &key)?.map_or(0, HashReadView::live_count)))
+            Ok(RedisReply::from_count(HashReadView::find(view, &key)?.map_or(0, HashReadView::live_count)))
         }))
     }),
 };
@@ -110,13 +110,13 @@ pub(crate) const HLEN: CommandSpec = CommandSpec {
 pub(crate) const HEXISTS: CommandSpec = CommandSpec {
     name: "HEXISTS",
     summary: "Returns whether a hash has a field.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
             let exists = hash.is_some_and(|hash| hash.get(field.as_bytes()).is_some());
-            Ok(CallReply::Integer(exists.into()))
+            Ok(RedisReply::Integer(exists.into()))
         }))
     }),
     ..HGET
@@ -125,13 +125,13 @@ pub(crate) const HEXISTS: CommandSpec = CommandSpec {
 pub(crate) const HSTRLEN: CommandSpec = CommandSpec {
     name: "HSTRLEN",
     summary: "Returns the length of a hash field's value.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
             let value = hash.and_then(|hash| hash.get(field.as_bytes()));
-            Ok(CallReply::from_count(value.map_or(0, SequenceItemRef::len)))
+            Ok(RedisReply::from_count(value.map_or(0, SequenceItemRef::len)))
         }))
     }),
     ..HGET
@@ -143,9 +143,11 @@ pub(crate) const HRANDFIELD: CommandSpec = CommandSpec {
     summary: "Returns random fields of a hash. A negative count allows duplicates.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::UNBOUNDED,
-    handler: CommandHandler::Read(|args| {
-        scan::parse_random_member(args, "WITHVALUES", find_field_names, |pair| CallReply::Bytes(pair.value.to_bytes()))
+    cost: CommandWorkAndReplyCost::UNBOUNDED,
+    handler: CommandParserByKind::Read(|args| {
+        scan::parse_random_member(args, "WITHVALUES", find_hash_for_scan, |pair| {
+            RedisReply::Bytes(pair.value.to_bytes())
+        })
     }),
 };
 
@@ -155,18 +157,18 @@ pub(crate) const HSCAN: CommandSpec = CommandSpec {
     summary: "Iterates over a hash. The cursor starts and ends at 0.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
-        scan::parse_collection_scan(args, find_field_names, |pair| Some(CallReply::Bytes(pair.value.to_bytes())))
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
+        scan::parse_collection_scan(args, find_hash_for_scan, |pair| Some(RedisReply::Bytes(pair.value.to_bytes())))
     }),
 };
 
-fn find_field_names<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
+fn find_hash_for_scan<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
     Ok(HashReadView::find(view, key)?.map(ScannedCollection::Fields))
 }
 
-fn value_reply(value: Option<SequenceItemRef<'_>>) -> CallReply {
-    value.map_or(CallReply::Nil, |value| CallReply::Bytes(value.to_bytes()))
+fn value_reply(value: Option<SequenceItemRef<'_>>) -> RedisReply {
+    value.map_or(RedisReply::Nil, |value| RedisReply::Bytes(value.to_bytes()))
 }
 
 fn parse_hkeys_or_hvals(
@@ -177,7 +179,7 @@ fn parse_hkeys_or_hvals(
     Ok(Box::new(move |view| {
         let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
         let pairs = hash.into_iter().flat_map(|hash| hash.iter());
-        let parts = pairs.map(|pair| room.charge_reply(CallReply::Bytes(part(pair).to_bytes()), TOO_LARGE_HINT));
-        Ok(CallReply::List(parts.collect::<Result<_, _>>()?))
+        let parts = pairs.map(|pair| room.charge_reply(RedisReply::Bytes(part(pair).to_bytes()), TOO_LARGE_HINT));
+        Ok(RedisReply::List(parts.collect::<Result<_, _>>()?))
     }))
 }

@@ -30,13 +30,13 @@ impl<'a> HashReadView<'a> {
 
     /// Whether a stored field is unexpired.
     pub(crate) fn is_live(self, field: &[u8]) -> bool {
-        self.hash.field_deadline(field).is_none_or(|end| self.view.is_live(end))
+        self.hash.field_deadline(field).is_none_or(|end| self.view.check_live_noting_if_overdue(end))
     }
 
     pub(crate) fn live_count(self) -> usize {
         let now = self.view.now();
         // The leader's time may be ahead of the log's.
-        self.hash.last_passed_deadline(now).map(|end| self.view.is_live(end));
+        self.hash.last_passed_deadline(now).map(|end| self.view.check_live_noting_if_overdue(end));
         self.hash.len() - self.hash.count_expired(now)
     }
 

@@ -3,10 +3,10 @@
 use steadfast_codec::types::Value;
 
 use crate::commands::args::{RedisArgParser, parse_integer};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::hash::Hash;
@@ -18,14 +18,14 @@ pub(crate) const HSET: CommandSpec = CommandSpec {
     summary: "Sets hash fields and returns the number added.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_hset(args, CallReply::from_count)),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_hset(args, RedisReply::from_count)),
 };
 
 pub(crate) const HMSET: CommandSpec = CommandSpec {
     name: "HMSET",
     summary: "Sets hash fields.",
-    handler: CommandHandler::Write(|args| parse_hset(args, |_new| CallReply::Done)),
+    handler: CommandParserByKind::Write(|args| parse_hset(args, |_new| RedisReply::Done)),
     ..HSET
 };
 
@@ -35,8 +35,8 @@ pub(crate) const HSETNX: CommandSpec = CommandSpec {
     summary: "Sets a hash field only if it does not exist.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, field, value) = (args.next_key()?, args.next_value()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -44,7 +44,7 @@ pub(crate) const HSETNX: CommandSpec = CommandSpec {
                 let is_new = hash.get(field.as_bytes(), now).is_none();
                 Ok(is_new && hash.set(field.as_bytes(), value.as_bytes(), now))
             });
-            Ok(CallReply::Integer(is_new?.into()))
+            Ok(RedisReply::Integer(is_new?.into()))
         }))
     }),
 };
@@ -55,15 +55,15 @@ pub(crate) const HDEL: CommandSpec = CommandSpec {
     summary: "Deletes hash fields and returns the number deleted.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, fields) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
             let removed = edit.update_collection(&key, |hash: &mut Hash| {
                 Ok(fields.iter().filter(|field| hash.remove(field.as_bytes(), now)).count())
             });
-            Ok(CallReply::from_count(removed?))
+            Ok(RedisReply::from_count(removed?))
         }))
     }),
 };
@@ -74,8 +74,8 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
     summary: "Increments a hash field by an integer.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, field, by) = (args.next_key()?, args.next_value()?, args.next_integer()?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -89,7 +89,7 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
                 hash.set_keep_ttl(field.as_bytes(), sum.to_string().as_bytes(), now);
                 Ok(sum)
             });
-            Ok(CallReply::Integer(sum?))
+            Ok(RedisReply::Integer(sum?))
         }))
     }),
 };
@@ -97,8 +97,8 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
 pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
     name: "HINCRBYFLOAT",
     summary: "Increments a hash field by a floating-point number.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, field, by) = (args.next_key()?, args.next_value()?, args.next_value()?);
         if parse_long_double(by.as_bytes())?.is_infinite() {
             return Err("value is NaN or Infinity".into());
@@ -112,13 +112,13 @@ pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
                 hash.set_keep_ttl(field.as_bytes(), sum.as_bytes(), now);
                 Ok(sum)
             });
-            Ok(CallReply::Bytes(sum?.into()))
+            Ok(RedisReply::Bytes(sum?.into()))
         }))
     }),
     ..HINCRBY
 };
 
-fn parse_hset(args: &mut RedisArgParser<'_>, reply: fn(usize) -> CallReply) -> Result<WriteCommandFn, Failure> {
+fn parse_hset(args: &mut RedisArgParser<'_>, reply: fn(usize) -> RedisReply) -> Result<WriteCommandFn, Failure> {
     let (key, pairs) = (args.next_key()?, args.remaining_pairs()?);
     Ok(Box::new(move |edit| {
         let now = edit.now();

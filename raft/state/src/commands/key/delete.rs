@@ -4,9 +4,9 @@ use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, check_reply_size};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, check_reply_size};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
@@ -17,28 +17,28 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
-    cost: Cost::UNBOUNDED,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::UNBOUNDED,
+    handler: CommandParserByKind::Write(|args| {
         let prefix = args.next_bytes()?.clone();
         let count = usize::try_from(args.next_integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
-        let takes_all = match args.next_option().as_deref() {
+        let takes_all = match args.next_word_uppercased().as_deref() {
             None => false,
             Some("ALL") => {
-                args.require_release(ReleaseVersion::V0_3);
+                args.raise_required_release(ReleaseVersion::V0_3);
                 true
             }
             Some(_) => return Err(SYNTAX_ERROR),
         };
         Ok(Box::new(move |edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
-            check_reply_size(CallReply::List(vec![CallReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
+            check_reply_size(RedisReply::List(vec![RedisReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
             let (keys, more) = edit.keys_with_prefix(&prefix, count, limits::SCAN_VISITS_MAX);
             let (deleted, more) = if more && takes_all {
                 (edit.remove_prefix(&prefix), false)
             } else {
                 (keys.iter().filter(|key| edit.remove(key)).count(), more)
             };
-            Ok(CallReply::List(vec![CallReply::from_count(deleted), CallReply::Integer(more.into())]))
+            Ok(RedisReply::List(vec![RedisReply::from_count(deleted), RedisReply::Integer(more.into())]))
         }))
     }),
 };
@@ -49,12 +49,12 @@ pub(crate) const DEL: CommandSpec = CommandSpec {
     summary: "Deletes keys and returns the number deleted.",
     category: AclCategory::Keyspace,
     keys: KeySpec::ALL,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |edit| {
             let deleted = keys.iter().filter(|key| edit.remove(key)).count();
-            Ok(CallReply::Integer(i64::try_from(deleted).expect("a bounded count")))
+            Ok(RedisReply::Integer(i64::try_from(deleted).expect("a bounded count")))
         }))
     }),
 };

@@ -1,8 +1,8 @@
 //! Existence and types of keys.
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 pub(crate) const EXISTS: CommandSpec = CommandSpec {
@@ -11,12 +11,12 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
     category: AclCategory::Keyspace,
     keys: KeySpec::ALL,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
             let there = keys.iter().filter(|key| view.get(key).is_some()).count();
-            Ok(CallReply::Integer(i64::try_from(there).expect("a bounded count")))
+            Ok(RedisReply::Integer(i64::try_from(there).expect("a bounded count")))
         }))
     }),
 };
@@ -28,14 +28,14 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     summary: "Returns the number of keys.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|_args| {
-        Ok(Box::new(|view| Ok(CallReply::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|_args| {
+        Ok(Box::new(|view| Ok(RedisReply::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
     }),
 };
 
 /// An alias.
-pub(crate) const TOUCH: CommandSpec = CommandSpec { name: "TOUCH", cost: Cost::KEYS, ..EXISTS };
+pub(crate) const TOUCH: CommandSpec = CommandSpec { name: "TOUCH", cost: CommandWorkAndReplyCost::KEYS, ..EXISTS };
 
 /// Returns a random key. The caller supplies the random number, because replicas must agree.
 pub const RANDOMKEY: CommandSpec = CommandSpec {
@@ -44,12 +44,12 @@ pub const RANDOMKEY: CommandSpec = CommandSpec {
     summary: "Returns a random key.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let number = args.next_integer()?.cast_unsigned();
         Ok(Box::new(move |view| {
             let key = view.random_key(number).map(|stored| stored.to_key().into_bytes());
-            Ok(key.map_or(CallReply::Nil, CallReply::Bytes))
+            Ok(key.map_or(RedisReply::Nil, RedisReply::Bytes))
         }))
     }),
 };
@@ -60,12 +60,12 @@ pub(crate) const TYPE: CommandSpec = CommandSpec {
     summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let of = view.get(&key).map_or("none", |stored| stored.kind().name());
-            Ok(CallReply::Status(of.into()))
+            Ok(RedisReply::Status(of.into()))
         }))
     }),
 };

@@ -3,9 +3,9 @@
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, truncate_for_error};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
@@ -16,8 +16,8 @@ pub(crate) const EXPIRE: CommandSpec = CommandSpec {
     summary: "Sets a key's TTL in seconds.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::STRINGS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::In)),
+    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::In)),
 };
 
 pub(crate) const PEXPIRE: CommandSpec = CommandSpec {
@@ -26,8 +26,8 @@ pub(crate) const PEXPIRE: CommandSpec = CommandSpec {
     summary: "Sets a key's TTL in milliseconds.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::STRINGS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::In)),
+    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::In)),
 };
 
 pub(crate) const EXPIREAT: CommandSpec = CommandSpec {
@@ -36,15 +36,15 @@ pub(crate) const EXPIREAT: CommandSpec = CommandSpec {
     summary: "Sets a key's expiry as a Unix time.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::STRINGS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::At)),
+    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::At)),
 };
 
 pub(crate) const PEXPIREAT: CommandSpec = CommandSpec {
     name: "PEXPIREAT",
     synopsis: "key unix-time-milliseconds [NX|XX|GT|LT]",
     summary: "Like EXPIREAT, in milliseconds.",
-    handler: CommandHandler::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::At)),
+    handler: CommandParserByKind::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::At)),
     ..EXPIREAT
 };
 
@@ -119,7 +119,7 @@ fn parse_expire(
         if may {
             set_deadline(edit, &key, Some(deadline));
         }
-        Ok(CallReply::Integer(may.into()))
+        Ok(RedisReply::Integer(may.into()))
     }))
 }
 

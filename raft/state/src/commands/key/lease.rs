@@ -9,9 +9,9 @@
 use steadfast_codec::limits;
 use steadfast_codec::types::TtlMs;
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
@@ -20,8 +20,8 @@ pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         let ms = u64::try_from(args.next_integer()?).unwrap_or(0);
         if !(1..=limits::LEASE_MS_MAX).contains(&ms) {
@@ -29,13 +29,13 @@ pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
         }
         Ok(Box::new(move |edit| {
             if edit.get(&key).is_some() {
-                return Ok(CallReply::Nil);
+                return Ok(RedisReply::Nil);
             }
-            if let Some(deadline) = edit.leased_until(&key) {
-                return Ok(CallReply::Integer(-(deadline.0 - edit.now().0).cast_signed()));
+            if let Some(deadline) = edit.miss_lease_deadline(&key) {
+                return Ok(RedisReply::Integer(-(deadline.0 - edit.now().0).cast_signed()));
             }
             let deadline = edit.deadline_after(TtlMs(ms));
-            Ok(CallReply::Integer(edit.grant_lease(&key, deadline).0.cast_signed()))
+            Ok(RedisReply::Integer(edit.grant_miss_lease(&key, deadline).0.cast_signed()))
         }))
     }),
 };

@@ -1,9 +1,9 @@
 //! A key's encoding and memory usage.
 
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::keyspace::accounted_bytes;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
@@ -23,20 +23,22 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SECOND,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let what = args.next_subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
         let key = args.next_key()?;
         match what {
             "ENCODING" => {}
             "REFCOUNT" => {
-                return Ok(Box::new(move |view| Ok(view.get(&key).map_or(CallReply::Nil, |_| CallReply::Integer(1)))));
+                return Ok(Box::new(move |view| {
+                    Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(1)))
+                }));
             }
             _idletime_or_freq => return Err("reads are not kept count of".into()),
         }
         Ok(Box::new(move |view| {
-            let Some(stored) = view.get(&key) else { return Ok(CallReply::Nil) };
-            Ok(CallReply::Bytes(object_encoding(stored).into()))
+            let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
+            Ok(RedisReply::Bytes(object_encoding(stored).into()))
         }))
     }),
 };
@@ -47,18 +49,18 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
     summary: "Returns the memory usage of a key in bytes.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SECOND,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         args.next_subcommand(&[("USAGE", "key [SAMPLES count]")])?;
         let key = args.next_key()?;
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             if option != "SAMPLES" || args.next_option_integer()? < 0 {
                 return Err(SYNTAX_ERROR);
             }
         }
         Ok(Box::new(move |view| {
             let bytes = view.get(&key).map(|it| i64::try_from(accounted_bytes(it)).expect("bounded"));
-            Ok(bytes.map_or(CallReply::Nil, CallReply::Integer))
+            Ok(bytes.map_or(RedisReply::Nil, RedisReply::Integer))
         }))
     }),
 };

@@ -1,9 +1,9 @@
 //! `PERSIST`: removing a TTL.
 
 use super::expire::set_deadline;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 pub(crate) const PERSIST: CommandSpec = CommandSpec {
@@ -12,15 +12,15 @@ pub(crate) const PERSIST: CommandSpec = CommandSpec {
     summary: "Removes a key's TTL.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::STRINGS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |edit| {
             let expires = edit.get(&key).is_some_and(|stored| stored.deadline().is_some());
             if expires {
                 set_deadline(edit, &key, None);
             }
-            Ok(CallReply::Integer(expires.into()))
+            Ok(RedisReply::Integer(expires.into()))
         }))
     }),
 };

@@ -3,9 +3,9 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{SYNTAX_ERROR, check_db_index};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
@@ -16,20 +16,20 @@ pub(crate) const RENAME: CommandSpec = CommandSpec {
     summary: "Renames a key, overwriting the destination.",
     category: AclCategory::Keyspace,
     keys: KeySpec::TWO,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
-        Ok(Box::new(move |edit| rename_key(edit, &from, &to, true).map(|_moved| CallReply::Done)))
+        Ok(Box::new(move |edit| rename_key(edit, &from, &to, true).map(|_moved| RedisReply::Done)))
     }),
 };
 
 pub(crate) const RENAMENX: CommandSpec = CommandSpec {
     name: "RENAMENX",
     summary: "Renames a key only if the destination does not exist.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
-        Ok(Box::new(move |edit| Ok(CallReply::Integer(rename_key(edit, &from, &to, false)?.into()))))
+        Ok(Box::new(move |edit| Ok(RedisReply::Integer(rename_key(edit, &from, &to, false)?.into()))))
     }),
     ..RENAME
 };
@@ -40,11 +40,11 @@ pub(crate) const COPY: CommandSpec = CommandSpec {
     summary: "Copies a key. Overwrites the destination only with REPLACE.",
     category: AclCategory::Keyspace,
     keys: KeySpec::TWO,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
         let mut replace = false;
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match &*option {
                 "REPLACE" => replace = true,
                 "DB" if 0 < args.remaining() => check_db_index(args.next_bytes()?)?,
@@ -56,7 +56,7 @@ pub(crate) const COPY: CommandSpec = CommandSpec {
         }
         Ok(Box::new(move |edit| {
             let copied = (replace || edit.get(&to).is_none()) && copy_key(edit, &from, &to);
-            Ok(CallReply::Integer(copied.into()))
+            Ok(RedisReply::Integer(copied.into()))
         }))
     }),
 };

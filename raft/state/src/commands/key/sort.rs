@@ -13,11 +13,11 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, Slot};
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::hash::HashReadView;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::{CallReply, RedisCall};
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -30,19 +30,19 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
     summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SORTED,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| {
         let mut sort = SortArgs::parse(args, true)?;
         let destination = sort.destination.take();
         Ok(Box::new(move |edit| {
             let Some(destination) = destination else { return sort.build_reply(&edit.read_view()) };
             let (mut list, view) = (List::default(), edit.read_view());
             for item in sort.sorted_items(&view, true)? {
-                sort.project_item(&view, &item).into_iter().for_each(|it| list.push(&it.unwrap_or_default()));
+                sort.apply_get_patterns(&view, &item).into_iter().for_each(|it| list.push(&it.unwrap_or_default()));
             }
             let count = list.len();
             edit.put_content(&destination, KeyContent::Collection(list.into()), None);
-            Ok(CallReply::from_count(count))
+            Ok(RedisReply::from_count(count))
         }))
     }),
 };
@@ -52,8 +52,8 @@ pub(crate) const SORT_RO: CommandSpec = CommandSpec {
     name: "SORT_RO",
     synopsis: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
     summary: "Read-only variant of SORT.",
-    cost: Cost::UNBOUNDED.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::UNBOUNDED.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let sort = SortArgs::parse(args, false)?;
         Ok(Box::new(move |view| sort.build_reply(view)))
     }),
@@ -63,7 +63,7 @@ pub(crate) const SORT_RO: CommandSpec = CommandSpec {
 /// In a pattern: the item.
 const SELF_PATTERN: &[u8] = b"#";
 
-fn option_pairs(args: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
+fn by_get_store_options(args: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
     let mut rest = args.get(1..).unwrap_or_default().iter();
     std::iter::from_fn(move || {
         loop {
@@ -80,21 +80,21 @@ fn option_pairs(args: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
 /// Returns the keys that options name, and the patterns of keys.
 pub(crate) fn option_keys(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let is_key = |(option, arg): &(Vec<u8>, &Bytes)| option == b"STORE" || arg.contains(&b'*');
-    option_pairs(args).filter(is_key).map(|(_, arg)| arg)
+    by_get_store_options(args).filter(is_key).map(|(_, arg)| arg)
 }
 
 /// Turns a call that stores nothing into a read, which needs no log entry.
-pub fn to_read_only(mut call: RedisCall) -> RedisCall {
+pub fn to_sort_ro_unless_store(mut call: RedisOpcodeAndArgs) -> RedisOpcodeAndArgs {
     let is_sort = CommandSpec::by_number(call.operation).is_some_and(|it| it.name == SORT.name);
-    if is_sort && option_pairs(&call.args).all(|(option, _)| option != b"STORE") {
+    if is_sort && by_get_store_options(&call.args).all(|(option, _)| option != b"STORE") {
         call.operation = CommandSpec::by_name(SORT_RO.name.as_bytes()).expect("it is listed").0;
     }
     call
 }
 
 /// Checks that patterns name keys of this slot, with Redis Cluster's errors.
-pub fn check_patterns(args: &[Bytes], slot: Slot) -> Result<(), Failure> {
-    for (option, pattern) in option_pairs(args) {
+pub fn check_patterns_stay_in_slot(args: &[Bytes], slot: Slot) -> Result<(), Failure> {
+    for (option, pattern) in by_get_store_options(args) {
         if option == b"STORE" || !pattern.contains(&b'*') {
             continue;
         }
@@ -134,7 +134,7 @@ impl SortArgs {
         let (key, by, get) = (args.next_key()?, None, Vec::new());
         let (limit, destination) = (None, None);
         let mut sort = Self { key, by, get, limit, descending: false, alpha: false, destination };
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "ASC" => sort.descending = false,
                 "DESC" => sort.descending = true,
@@ -151,19 +151,19 @@ impl SortArgs {
         Ok(sort)
     }
 
-    fn build_reply(&self, view: &KeyspaceReadView<'_>) -> Result<CallReply, Failure> {
+    fn build_reply(&self, view: &KeyspaceReadView<'_>) -> Result<RedisReply, Failure> {
         let (mut room, mut told) = (view.reply_budget(), Vec::new());
         for item in self.sorted_items(view, false)? {
-            for it in self.project_item(view, &item) {
-                let it = it.map_or(CallReply::Nil, CallReply::Bytes);
+            for it in self.apply_get_patterns(view, &item) {
+                let it = it.map_or(RedisReply::Nil, RedisReply::Bytes);
                 told.push(room.charge_reply(it, "ask for a part with LIMIT")?);
             }
         }
-        Ok(CallReply::List(told))
+        Ok(RedisReply::List(told))
     }
 
     /// Returns the reply for an item: itself, or the value of each pattern.
-    fn project_item(&self, view: &KeyspaceReadView<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
+    fn apply_get_patterns(&self, view: &KeyspaceReadView<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
         if self.get.is_empty() {
             return vec![Some(item.clone())];
         }

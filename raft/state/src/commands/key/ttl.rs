@@ -3,9 +3,9 @@
 use steadfast_codec::types::LogTime;
 
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 
@@ -18,14 +18,14 @@ pub(crate) const TTL: CommandSpec = CommandSpec {
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| round_to_seconds(deadline - now))),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, now| round_to_seconds(deadline - now))),
 };
 
 pub(crate) const PTTL: CommandSpec = CommandSpec {
     name: "PTTL",
     summary: "Like TTL, in milliseconds.",
-    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| deadline - now)),
+    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, now| deadline - now)),
     ..TTL
 };
 
@@ -35,14 +35,14 @@ pub(crate) const EXPIRETIME: CommandSpec = CommandSpec {
     summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, _now| round_to_seconds(deadline))),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, _now| round_to_seconds(deadline))),
 };
 
 pub(crate) const PEXPIRETIME: CommandSpec = CommandSpec {
     name: "PEXPIRETIME",
     summary: "Like EXPIRETIME, in milliseconds.",
-    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, _now| deadline)),
+    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, _now| deadline)),
     ..EXPIRETIME
 };
 
@@ -50,7 +50,7 @@ fn parse_ttl(args: &mut RedisArgParser<'_>, show: fn(i64, i64) -> i64) -> Result
     let key = args.next_key()?;
     Ok(Box::new(move |view| {
         let ms = |time: LogTime| i64::try_from(time.0).unwrap_or(i64::MAX);
-        Ok(CallReply::Integer(match view.get(&key).map(|stored| stored.deadline()) {
+        Ok(RedisReply::Integer(match view.get(&key).map(|stored| stored.deadline()) {
             None => NO_KEY,
             Some(None) => NO_TTL,
             Some(Some(deadline)) => show(ms(deadline), ms(view.now())),

@@ -1,9 +1,9 @@
 //! Changing lists elsewhere than at their ends.
 
 use crate::commands::args::{SYNTAX_ERROR, resolve_index_range};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::list::List;
 
@@ -13,8 +13,8 @@ pub(crate) const LSET: CommandSpec = CommandSpec {
     summary: "Sets a list element by index; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, at, item) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             if edit.get_typed::<List>(&key)?.is_none() {
@@ -23,7 +23,7 @@ pub(crate) const LSET: CommandSpec = CommandSpec {
             edit.update_collection(&key, |list: &mut List| {
                 let at = list.resolve_index(at).ok_or("index out of range")?;
                 list.replace(at, item.as_bytes());
-                Ok(CallReply::Done)
+                Ok(RedisReply::Done)
             })
         }))
     }),
@@ -35,10 +35,10 @@ pub(crate) const LINSERT: CommandSpec = CommandSpec {
     summary: "Inserts an element before or after a pivot. Returns the list's length, or -1 if the pivot is missing.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
-        let behind = match args.next_option().as_deref() {
+        let behind = match args.next_word_uppercased().as_deref() {
             Some("BEFORE") => 0,
             Some("AFTER") => 1,
             Some(_) => return Err(SYNTAX_ERROR),
@@ -47,7 +47,7 @@ pub(crate) const LINSERT: CommandSpec = CommandSpec {
         let (pivot, item) = (args.next_value()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let mut visits = edit.visit_budget();
-            let Some(list) = edit.get_typed::<List>(&key)? else { return Ok(CallReply::Integer(0)) };
+            let Some(list) = edit.get_typed::<List>(&key)? else { return Ok(RedisReply::Integer(0)) };
             let mut found = None;
             for (at, other) in list.iter().enumerate() {
                 visits.charge(1)?;
@@ -56,10 +56,10 @@ pub(crate) const LINSERT: CommandSpec = CommandSpec {
                     break;
                 }
             }
-            let Some(at) = found else { return Ok(CallReply::Integer(-1)) };
+            let Some(at) = found else { return Ok(RedisReply::Integer(-1)) };
             edit.update_collection(&key, |list: &mut List| {
                 list.insert(at, item.as_bytes());
-                Ok(CallReply::from_count(list.len()))
+                Ok(RedisReply::from_count(list.len()))
             })
         }))
     }),
@@ -71,12 +71,12 @@ pub(crate) const LREM: CommandSpec = CommandSpec {
     summary: "Removes up to count matching elements from a list: from the tail if negative, all if 0. Returns the number removed.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, count, item) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let mut visits = edit.visit_budget();
-            let Some(list) = edit.get_typed::<List>(&key)? else { return Ok(CallReply::Integer(0)) };
+            let Some(list) = edit.get_typed::<List>(&key)? else { return Ok(RedisReply::Integer(0)) };
             let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
             let mut found = Vec::new();
             for (at, other) in list.iter_indexed(count < 0) {
@@ -92,7 +92,7 @@ pub(crate) const LREM: CommandSpec = CommandSpec {
             found.sort_unstable();
             edit.update_collection(&key, |list: &mut List| {
                 found.iter().rev().for_each(|at| list.remove(*at..at + 1));
-                Ok(CallReply::from_count(found.len()))
+                Ok(RedisReply::from_count(found.len()))
             })
         }))
     }),
@@ -104,8 +104,8 @@ pub(crate) const LTRIM: CommandSpec = CommandSpec {
     summary: "Trims a list to an inclusive index range; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |list: &mut List| {
@@ -113,7 +113,7 @@ pub(crate) const LTRIM: CommandSpec = CommandSpec {
                 let len = list.len();
                 list.remove(kept.end..len);
                 list.remove(0..kept.start);
-                Ok(CallReply::Done)
+                Ok(RedisReply::Done)
             })
         }))
     }),

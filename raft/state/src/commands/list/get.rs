@@ -1,9 +1,9 @@
 //! Reading lists.
 
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, resolve_index_range};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::list::List;
@@ -14,10 +14,10 @@ pub(crate) const LLEN: CommandSpec = CommandSpec {
     summary: "Returns the length of a list.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| Ok(CallReply::from_count(view.get_typed::<List>(&key)?.map_or(0, |list| list.len())))))
+        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<List>(&key)?.map_or(0, |list| list.len())))))
     }),
 };
 
@@ -27,13 +27,13 @@ pub(crate) const LINDEX: CommandSpec = CommandSpec {
     summary: "Returns a list element by index; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, at) = (args.next_key()?, args.next_integer()?);
         Ok(Box::new(move |view| {
             let list = view.get_typed::<List>(&key)?;
             let item = list.and_then(|list| list.get(list.resolve_index(at)?));
-            Ok(item.map_or(CallReply::Nil, |item| CallReply::Bytes(item.to_bytes())))
+            Ok(item.map_or(RedisReply::Nil, |item| RedisReply::Bytes(item.to_bytes())))
         }))
     }),
 };
@@ -44,14 +44,14 @@ pub(crate) const LRANGE: CommandSpec = CommandSpec {
     summary: "Returns the list elements in an inclusive index range; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         Ok(Box::new(move |view| {
             let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
             let items = list.into_iter().flat_map(|list| list.range(resolve_index_range(first, last, list.len())));
-            let items = items.map(|it| room.charge_reply(CallReply::Bytes(it.to_bytes()), "ask for fewer items"));
-            Ok(CallReply::List(items.collect::<Result<_, Failure>>()?))
+            let items = items.map(|it| room.charge_reply(RedisReply::Bytes(it.to_bytes()), "ask for fewer items"));
+            Ok(RedisReply::List(items.collect::<Result<_, Failure>>()?))
         }))
     }),
 };
@@ -62,11 +62,11 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
     summary: "Returns the indexes of matching list elements.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let (key, wanted) = (args.next_key()?, args.next_value()?);
         let (mut rank, mut count, mut looked_max) = (1, None, 0);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             if args.remaining() == 0 {
                 return Err(SYNTAX_ERROR);
             }
@@ -100,14 +100,14 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
                     skipped -= 1;
                     continue;
                 }
-                found.push(CallReply::from_count(at));
+                found.push(RedisReply::from_count(at));
                 if found.len() == all(count.unwrap_or(1)) {
                     break;
                 }
             }
             Ok(match count {
-                Some(_) => CallReply::List(found),
-                None => found.pop().unwrap_or(CallReply::Nil),
+                Some(_) => RedisReply::List(found),
+                None => found.pop().unwrap_or(RedisReply::Nil),
             })
         }))
     }),

@@ -12,7 +12,7 @@ pub mod push;
 impl ListEnd {
     /// Takes `LEFT` or `RIGHT`.
     fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
-        match args.next_option().as_deref() {
+        match args.next_word_uppercased().as_deref() {
             Some("LEFT") => Ok(Self::Left),
             Some("RIGHT") => Ok(Self::Right),
             Some(_) => Err(SYNTAX_ERROR),

@@ -3,10 +3,10 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
@@ -19,14 +19,14 @@ pub(crate) const LPOP: CommandSpec = CommandSpec {
     summary: "Removes and returns the first elements of a list.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::POP.value_reply(),
-    handler: CommandHandler::Write(|args| parse_pop(args, ListEnd::Left)),
+    cost: CommandWorkAndReplyCost::POP.value_reply(),
+    handler: CommandParserByKind::Write(|args| parse_pop(args, ListEnd::Left)),
 };
 
 pub(crate) const RPOP: CommandSpec = CommandSpec {
     name: "RPOP",
     summary: "Removes and returns the last elements of a list.",
-    handler: CommandHandler::Write(|args| parse_pop(args, ListEnd::Right)),
+    handler: CommandParserByKind::Write(|args| parse_pop(args, ListEnd::Right)),
     ..LPOP
 };
 
@@ -36,8 +36,8 @@ pub(crate) const LMPOP: CommandSpec = CommandSpec {
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
     category: AclCategory::List,
     keys: KeySpec::COUNTED,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(parse_lmpop),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(parse_lmpop),
 };
 
 pub(crate) const BLPOP: CommandSpec = CommandSpec {
@@ -46,14 +46,14 @@ pub(crate) const BLPOP: CommandSpec = CommandSpec {
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
     category: AclCategory::List,
     keys: KeySpec::ALL_BUT_LAST,
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Left)),
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Write(|args| parse_blocking_pop(args, ListEnd::Left)),
 };
 
 pub(crate) const BRPOP: CommandSpec = CommandSpec {
     name: "BRPOP",
     summary: "Like BLPOP, from the tail.",
-    handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Right)),
+    handler: CommandParserByKind::Write(|args| parse_blocking_pop(args, ListEnd::Right)),
     ..BLPOP
 };
 
@@ -63,8 +63,8 @@ pub(crate) const BLMPOP: CommandSpec = CommandSpec {
     summary: "Blocking variant of LMPOP.",
     category: AclCategory::List,
     keys: KeySpec::COUNTED_BY_SECOND,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let timeout = args.next_bytes()?;
         let pop = parse_lmpop(args)?;
         parse_block_timeout(timeout)?;
@@ -78,16 +78,16 @@ pub(crate) const LMOVE: CommandSpec = CommandSpec {
     summary: "Pops an element from one list, pushes it to another, and returns it.",
     category: AclCategory::List,
     keys: KeySpec::TWO,
-    cost: Cost::ARGUMENTS.value_reply(),
-    handler: CommandHandler::Write(parse_lmove),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
+    handler: CommandParserByKind::Write(parse_lmove),
 };
 
 pub(crate) const BLMOVE: CommandSpec = CommandSpec {
     name: "BLMOVE",
     synopsis: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
     summary: "Blocking variant of LMOVE.",
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Write(|args| {
         let moves = parse_lmove(args)?;
         parse_block_timeout(args.next_bytes()?)?;
         Ok(moves)
@@ -101,16 +101,16 @@ pub(crate) const RPOPLPUSH: CommandSpec = CommandSpec {
     summary: "Moves the tail of one list to the head of another, and returns it.",
     category: AclCategory::List,
     keys: KeySpec::TWO,
-    cost: Cost::ARGUMENTS.value_reply(),
-    handler: CommandHandler::Write(parse_rpoplpush),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
+    handler: CommandParserByKind::Write(parse_rpoplpush),
 };
 
 pub(crate) const BRPOPLPUSH: CommandSpec = CommandSpec {
     name: "BRPOPLPUSH",
     synopsis: "source destination timeout",
     summary: "Blocking variant of RPOPLPUSH.",
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Write(|args| {
         let moves = parse_rpoplpush(args)?;
         parse_block_timeout(args.next_bytes()?)?;
         Ok(moves)
@@ -120,7 +120,7 @@ pub(crate) const BRPOPLPUSH: CommandSpec = CommandSpec {
 
 /// Parses an optional `COUNT` and its number.
 pub(crate) fn parse_count(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
-    match args.next_option().as_deref() {
+    match args.next_word_uppercased().as_deref() {
         None => Ok(1),
         Some("COUNT") if 0 < args.remaining() => {
             let count = parse_integer(args.next_bytes()?).and_then(|count| usize::try_from(count).ok());
@@ -136,12 +136,12 @@ fn parse_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommand
     let (key, count) = (args.next_key()?, args.next_optional_count()?);
     Ok(Box::new(move |edit| {
         if edit.get_typed::<List>(&key)?.is_none() {
-            return Ok(CallReply::Nil);
+            return Ok(RedisReply::Nil);
         }
         let items = pop_items(edit, &key, end, count.unwrap_or(1))?;
         Ok(match count {
-            Some(_) => CallReply::List(items),
-            None => items.into_iter().next().unwrap_or(CallReply::Nil),
+            Some(_) => RedisReply::List(items),
+            None => items.into_iter().next().unwrap_or(RedisReply::Nil),
         })
     }))
 }
@@ -153,18 +153,18 @@ fn parse_lmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>
     let end = ListEnd::parse(args)?;
     let count = parse_count(args)?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first_existing::<List>(&keys)? else { return Ok(CallReply::Nil) };
+        let Some(key) = edit.first_existing_key::<List>(&keys)? else { return Ok(RedisReply::Nil) };
         let items = pop_items(edit, key, end, count)?;
-        Ok(CallReply::List(vec![key.into(), CallReply::List(items)]))
+        Ok(RedisReply::List(vec![key.into(), RedisReply::List(items)]))
     }))
 }
 
 fn parse_blocking_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommandFn, Failure> {
     let keys = args.keys_before_timeout()?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first_existing::<List>(&keys)? else { return Ok(CallReply::Nil) };
+        let Some(key) = edit.first_existing_key::<List>(&keys)? else { return Ok(RedisReply::Nil) };
         let item = pop_items(edit, key, end, 1)?;
-        Ok(CallReply::List([key.into()].into_iter().chain(item).collect()))
+        Ok(RedisReply::List([key.into()].into_iter().chain(item).collect()))
     }))
 }
 
@@ -174,12 +174,12 @@ fn pop_items(
     key: &Key,
     end: ListEnd,
     count: usize,
-) -> Result<Vec<CallReply>, Failure> {
+) -> Result<Vec<RedisReply>, Failure> {
     let mut room = edit.reply_budget();
     edit.set_event_name(if end == ListEnd::Left { "LPOP" } else { "RPOP" }).update_collection(key, |list: &mut List| {
         let taken = list.range_at_end(end, count);
         let items = list.range(taken.clone());
-        let items = items.map(|it| room.charge_reply(CallReply::Bytes(it.to_bytes()), "take fewer at once"));
+        let items = items.map(|it| room.charge_reply(RedisReply::Bytes(it.to_bytes()), "take fewer at once"));
         let mut items = items.collect::<Result<Vec<_>, _>>()?;
         if end == ListEnd::Right {
             items.reverse();
@@ -204,14 +204,14 @@ fn move_item(
     edit: &mut KeyspaceWriteView<'_>,
     (from, first): (&Key, ListEnd),
     (to, second): (&Key, ListEnd),
-) -> Result<CallReply, Failure> {
+) -> Result<RedisReply, Failure> {
     if edit.get_typed::<List>(from)?.is_none() {
-        return Ok(CallReply::Nil);
+        return Ok(RedisReply::Nil);
     }
     let is_only_item = edit.get_typed::<List>(to)?.is_some_and(|list| from == to && list.len() == 1);
     let deadline = edit.get(to).and_then(StoredKeyValue::deadline);
-    let Some(CallReply::Bytes(item)) = pop_items(edit, from, first, 1)?.pop() else {
-        return Ok(CallReply::Nil);
+    let Some(RedisReply::Bytes(item)) = pop_items(edit, from, first, 1)?.pop() else {
+        return Ok(RedisReply::Nil);
     };
     edit.set_event_name(if second == ListEnd::Left { "LPUSH" } else { "RPUSH" }).update_collection(
         to,
@@ -224,5 +224,5 @@ fn move_item(
     if is_only_item && edit.get(to).and_then(StoredKeyValue::deadline) != deadline {
         set_deadline(edit, to, deadline);
     }
-    Ok(CallReply::Bytes(item))
+    Ok(RedisReply::Bytes(item))
 }

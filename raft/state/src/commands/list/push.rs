@@ -1,9 +1,9 @@
 //! Pushing items onto lists.
 
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::list::{List, ListEnd};
@@ -14,30 +14,30 @@ pub(crate) const LPUSH: CommandSpec = CommandSpec {
     summary: "Prepends elements to a list and returns its length.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Left, true)),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Left, true)),
 };
 
 pub(crate) const RPUSH: CommandSpec = CommandSpec {
     name: "RPUSH",
     summary: "Appends elements to a list and returns its length.",
-    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Right, true)),
+    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Right, true)),
     ..LPUSH
 };
 
 pub(crate) const LPUSHX: CommandSpec = CommandSpec {
     name: "LPUSHX",
     summary: "Like LPUSH, but only if the list exists.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Left, false)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Left, false)),
     ..LPUSH
 };
 
 pub(crate) const RPUSHX: CommandSpec = CommandSpec {
     name: "RPUSHX",
     summary: "Like RPUSH, but only if the list exists.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Right, false)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Right, false)),
     ..RPUSH
 };
 
@@ -45,12 +45,12 @@ fn parse_push(args: &mut RedisArgParser<'_>, end: ListEnd, creates: bool) -> Res
     let (key, items) = (args.next_key()?, args.remaining_values()?);
     Ok(Box::new(move |edit| {
         if !creates && edit.get_typed::<List>(&key)?.is_none() {
-            return Ok(CallReply::Integer(0));
+            return Ok(RedisReply::Integer(0));
         }
         let len = edit.update_collection(&key, |list: &mut List| {
             items.iter().for_each(|item| list.push_at(end, item.as_bytes()));
             Ok(list.len())
         });
-        Ok(CallReply::from_count(len?))
+        Ok(RedisReply::from_count(len?))
     }))
 }

@@ -1,8 +1,8 @@
 //! Changing sets.
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::map::FieldPair;
@@ -14,14 +14,14 @@ pub(crate) const SADD: CommandSpec = CommandSpec {
     summary: "Adds members to a set and returns the number added.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let added = edit.update_collection(&key, |set: &mut Set| {
                 Ok(members.iter().filter(|member| set.add(member.as_bytes())).count())
             });
-            Ok(CallReply::from_count(added?))
+            Ok(RedisReply::from_count(added?))
         }))
     }),
 };
@@ -29,13 +29,13 @@ pub(crate) const SADD: CommandSpec = CommandSpec {
 pub(crate) const SREM: CommandSpec = CommandSpec {
     name: "SREM",
     summary: "Removes members from a set and returns the number removed.",
-    handler: CommandHandler::Write(|args| {
+    handler: CommandParserByKind::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let removed = edit.update_collection(&key, |set: &mut Set| {
                 Ok(members.iter().filter(|member| set.remove(member.as_bytes())).count())
             });
-            Ok(CallReply::from_count(removed?))
+            Ok(RedisReply::from_count(removed?))
         }))
     }),
     ..SADD
@@ -47,19 +47,19 @@ pub(crate) const SMOVE: CommandSpec = CommandSpec {
     summary: "Moves a member from one set to another.",
     category: AclCategory::Set,
     keys: KeySpec::TWO,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (from, to, member) = (args.next_key()?, args.next_key()?, args.next_value()?);
         let member = member.into_bytes();
         Ok(Box::new(move |edit| {
-            let Some(source) = edit.get_typed::<Set>(&from)? else { return Ok(CallReply::Integer(0)) };
+            let Some(source) = edit.get_typed::<Set>(&from)? else { return Ok(RedisReply::Integer(0)) };
             let is_there = source.contains(&member);
             edit.get_typed::<Set>(&to)?;
             if is_there && from != to {
                 edit.set_event_name("SREM").update_collection(&from, |set: &mut Set| Ok(set.remove(&member)))?;
                 edit.set_event_name("SADD").update_collection(&to, |set: &mut Set| Ok(set.add(&member)))?;
             }
-            Ok(CallReply::Integer(is_there.into()))
+            Ok(RedisReply::Integer(is_there.into()))
         }))
     }),
 };
@@ -70,20 +70,20 @@ pub(crate) const SPOP: CommandSpec = CommandSpec {
     summary: "Removes and returns random members of a set.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::POP.value_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::POP.value_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         args.expect_at_most(1)?;
         let count = args.next_optional_count()?;
         Ok(Box::new(move |edit| {
             let (mut rng, visits, mut room) = (edit.seeded_rng(), edit.visit_budget(), edit.reply_budget());
             let Some(set) = edit.get_typed::<Set>(&key)? else {
-                return Ok(if count.is_some() { CallReply::Set(Vec::new()) } else { CallReply::Nil });
+                return Ok(if count.is_some() { RedisReply::Set(Vec::new()) } else { RedisReply::Nil });
             };
             let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
             let drawn = rng.pick_indexes(wanted, set.len(), visits)?;
             let members = drawn.iter().filter_map(|at| set.get_at(*at)).map(|FieldPair { name, .. }| {
-                room.charge_reply(CallReply::Bytes(name.to_bytes()), "take fewer at once")
+                room.charge_reply(RedisReply::Bytes(name.to_bytes()), "take fewer at once")
             });
             let members = members.collect::<Result<Vec<_>, Failure>>()?;
             edit.update_collection(&key, |set: &mut Set| {
@@ -92,8 +92,8 @@ pub(crate) const SPOP: CommandSpec = CommandSpec {
                 Ok(())
             })?;
             Ok(match count {
-                Some(_) => CallReply::Set(members),
-                None => members.into_iter().next().unwrap_or(CallReply::Nil),
+                Some(_) => RedisReply::Set(members),
+                None => members.into_iter().next().unwrap_or(RedisReply::Nil),
             })
         }))
     }),

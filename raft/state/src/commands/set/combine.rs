@@ -3,10 +3,10 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::context::{ItemVisitBudget, ReplyBudget};
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
@@ -20,21 +20,21 @@ pub(crate) const SUNION: CommandSpec = CommandSpec {
     summary: "Returns the union of sets.",
     category: AclCategory::Set,
     keys: KeySpec::ALL,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| parse_combine(args, union)),
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| parse_combine(args, union)),
 };
 
 pub(crate) const SINTER: CommandSpec = CommandSpec {
     name: "SINTER",
     summary: "Returns the intersection of sets.",
-    handler: CommandHandler::Read(|args| parse_combine(args, intersection)),
+    handler: CommandParserByKind::Read(|args| parse_combine(args, intersection)),
     ..SUNION
 };
 
 pub(crate) const SDIFF: CommandSpec = CommandSpec {
     name: "SDIFF",
     summary: "Returns the difference between the first set and the others.",
-    handler: CommandHandler::Read(|args| parse_combine(args, difference)),
+    handler: CommandParserByKind::Read(|args| parse_combine(args, difference)),
     ..SUNION
 };
 
@@ -44,21 +44,21 @@ pub(crate) const SUNIONSTORE: CommandSpec = CommandSpec {
     summary: "Stores the union of sets and returns its size.",
     category: AclCategory::Set,
     keys: KeySpec::ALL,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| parse_combine_store(args, union)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, union)),
 };
 
 pub(crate) const SINTERSTORE: CommandSpec = CommandSpec {
     name: "SINTERSTORE",
     summary: "Stores the intersection of sets and returns its size.",
-    handler: CommandHandler::Copy(|args| parse_combine_store(args, intersection)),
+    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, intersection)),
     ..SUNIONSTORE
 };
 
 pub(crate) const SDIFFSTORE: CommandSpec = CommandSpec {
     name: "SDIFFSTORE",
     summary: "Stores the difference of sets and returns its size.",
-    handler: CommandHandler::Copy(|args| parse_combine_store(args, difference)),
+    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, difference)),
     ..SUNIONSTORE
 };
 
@@ -68,14 +68,14 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
     summary: "Returns the size of the intersection of sets, up to a limit.",
     category: AclCategory::Set,
     keys: KeySpec::COUNTED,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let too_few = Failure::invalid_argument("Number of keys can't be greater than number of args");
         let none = "numkeys should be greater than 0";
         let (keys, limit) = (args.next_counted_keys(none.into(), none.into(), too_few)?, parse_limit(args)?);
         Ok(Box::new(move |view| {
             let sets = find_sets(&keys, |key| view.get_typed(key))?;
-            Ok(CallReply::from_count(intersection(&sets, view.visit_budget())?.len().min(limit)))
+            Ok(RedisReply::from_count(intersection(&sets, view.visit_budget())?.len().min(limit)))
         }))
     }),
 };
@@ -83,7 +83,7 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
 /// Parses the options of `SINTERCARD` and `ZINTERCARD`.
 pub(crate) fn parse_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     let mut limit = 0;
-    while let Some(option) = args.next_option() {
+    while let Some(option) = args.next_word_uppercased() {
         if option != "LIMIT" || args.remaining() == 0 {
             return Err(SYNTAX_ERROR);
         }
@@ -104,10 +104,10 @@ fn parse_combine(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> Result
     }))
 }
 
-fn members_reply(members: Vec<SequenceItemRef<'_>>, mut room: ReplyBudget) -> Result<CallReply, Failure> {
+fn members_reply(members: Vec<SequenceItemRef<'_>>, mut room: ReplyBudget) -> Result<RedisReply, Failure> {
     let instead = "store them with SUNIONSTORE and its like, and read that in parts with SSCAN";
-    let members = members.into_iter().map(|member| room.charge_reply(CallReply::Bytes(member.to_bytes()), instead));
-    Ok(CallReply::Set(members.collect::<Result<_, _>>()?))
+    let members = members.into_iter().map(|member| room.charge_reply(RedisReply::Bytes(member.to_bytes()), instead));
+    Ok(RedisReply::Set(members.collect::<Result<_, _>>()?))
 }
 
 fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> Result<WriteCommandFn, Failure> {
@@ -120,7 +120,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> 
         }
         let count = set.len();
         edit.put_content(&destination, KeyContent::Collection(set.into()), None);
-        Ok(CallReply::from_count(count))
+        Ok(RedisReply::from_count(count))
     }))
 }
 

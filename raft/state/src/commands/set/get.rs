@@ -1,8 +1,8 @@
 //! Reading sets.
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, scan};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, scan};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::set::Set;
@@ -13,13 +13,13 @@ pub(crate) const SISMEMBER: CommandSpec = CommandSpec {
     summary: "Returns whether a set has a member.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let (key, member) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<Set>(&key)?;
             let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
-            Ok(CallReply::Integer(is_member.into()))
+            Ok(RedisReply::Integer(is_member.into()))
         }))
     }),
 };
@@ -28,16 +28,16 @@ pub(crate) const SMISMEMBER: CommandSpec = CommandSpec {
     name: "SMISMEMBER",
     synopsis: "key member [member ...]",
     summary: "Like SISMEMBER, for multiple members.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<Set>(&key)?;
             let are_members = members.iter().map(|member| {
                 let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
-                CallReply::Integer(is_member.into())
+                RedisReply::Integer(is_member.into())
             });
-            Ok(CallReply::List(are_members.collect()))
+            Ok(RedisReply::List(are_members.collect()))
         }))
     }),
     ..SISMEMBER
@@ -49,10 +49,10 @@ pub(crate) const SCARD: CommandSpec = CommandSpec {
     summary: "Returns the number of members in a set.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| Ok(CallReply::from_count(view.get_typed::<Set>(&key)?.map_or(0, |set| set.len())))))
+        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<Set>(&key)?.map_or(0, |set| set.len())))))
     }),
 };
 
@@ -62,16 +62,16 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
     summary: "Returns all members of a set.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let (set, mut room) = (view.get_typed::<Set>(&key)?, view.reply_budget());
             let members = set
                 .into_iter()
                 .flat_map(|set| set.iter())
-                .map(|pair| room.charge_reply(CallReply::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN"));
-            Ok(CallReply::Set(members.collect::<Result<_, Failure>>()?))
+                .map(|pair| room.charge_reply(RedisReply::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN"));
+            Ok(RedisReply::Set(members.collect::<Result<_, Failure>>()?))
         }))
     }),
 };
@@ -82,9 +82,9 @@ pub(crate) const SRANDMEMBER: CommandSpec = CommandSpec {
     summary: "Returns random members of a set. A negative count allows duplicates.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::UNBOUNDED,
-    handler: CommandHandler::Read(|args| {
-        scan::parse_random_member(args, "", Set::find_members, |_pair| CallReply::Nil)
+    cost: CommandWorkAndReplyCost::UNBOUNDED,
+    handler: CommandParserByKind::Read(|args| {
+        scan::parse_random_member(args, "", Set::find_set_for_scan, |_pair| RedisReply::Nil)
     }),
 };
 
@@ -94,6 +94,6 @@ pub(crate) const SSCAN: CommandSpec = CommandSpec {
     summary: "Iterates over a set. The cursor starts and ends at 0.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| scan::parse_collection_scan(args, Set::find_members, |_pair| None)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| scan::parse_collection_scan(args, Set::find_set_for_scan, |_pair| None)),
 };

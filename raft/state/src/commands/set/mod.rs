@@ -12,7 +12,10 @@ use crate::keyspace::KeyspaceReadView;
 use crate::values::set::Set;
 
 impl Set {
-    fn find_members<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
+    fn find_set_for_scan<'a>(
+        view: &'a KeyspaceReadView<'_>,
+        key: &Key,
+    ) -> Result<Option<ScannedCollection<'a>>, Failure> {
         Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(set)))
     }
 }

@@ -5,13 +5,13 @@ use std::ops::Range;
 use steadfast_codec::limits;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::stream::id::{StreamEntryId, parse_id_part};
-use crate::values::stream::{Stream, StreamMetadata, entry_fits};
+use crate::values::stream::{Stream, StreamMetadata, entry_fits_value_size_limit};
 
 pub(crate) const XADD: CommandSpec = CommandSpec {
     name: "XADD",
@@ -19,8 +19,8 @@ pub(crate) const XADD: CommandSpec = CommandSpec {
     summary: "Appends an entry to a stream and returns its ID; * generates one.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(parse_xadd),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(parse_xadd),
 };
 
 pub(crate) const XTRIM: CommandSpec = CommandSpec {
@@ -29,14 +29,14 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
     summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         if args.remaining() < 2 {
             return Err(args.arity_error());
         }
         let (mut trimming, mut limit) = (None, None);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "MAXLEN" | "MINID" if 0 < args.remaining() => {
                     StreamTrimOptions::parse_threshold(&mut trimming, &option, args)?
@@ -46,9 +46,9 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
             }
         }
         let none = Failure::invalid_argument("syntax error, XTRIM must be called with a trimming strategy");
-        let trim = StreamTrimOptions::with_limit(trimming, limit)?.ok_or(none)?;
+        let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?.ok_or(none)?;
         Ok(Box::new(move |edit| {
-            edit.update_collection(&key, |stream: &mut Stream| Ok(CallReply::from_count(trim.apply(stream))))
+            edit.update_collection(&key, |stream: &mut Stream| Ok(RedisReply::from_count(trim.apply(stream))))
         }))
     }),
 };
@@ -59,13 +59,13 @@ pub(crate) const XDEL: CommandSpec = CommandSpec {
     summary: "Deletes stream entries and returns the number deleted.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, ids) = (args.next_key()?, parse_ids(args)?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
                 let deleted = ids.iter().filter(|id| stream.delete_entry(**id)).count();
-                Ok(CallReply::from_count(deleted))
+                Ok(RedisReply::from_count(deleted))
             })
         }))
     }),
@@ -77,17 +77,19 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
     summary: "Sets a stream's last ID. New entries get greater IDs.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
-        let (key, last) = (args.next_key()?, StreamEntryId::parse(args.next_bytes()?, 0)?);
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
+        let (key, last) = (args.next_key()?, StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?);
         let (mut added, mut deleted) = (None, None);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "ENTRIESADDED" if 0 < args.remaining() => {
                     let count = u64::try_from(args.next_integer()?);
                     added = Some(count.or(Err("entries_added must be positive"))?);
                 }
-                "MAXDELETEDID" if 0 < args.remaining() => deleted = Some(StreamEntryId::parse(args.next_bytes()?, 0)?),
+                "MAXDELETEDID" if 0 < args.remaining() => {
+                    deleted = Some(StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?)
+                }
                 _ => return Err(SYNTAX_ERROR),
             }
         }
@@ -97,7 +99,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
         Ok(Box::new(move |edit| {
             edit.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
             edit.update_collection(&key, |stream: &mut Stream| {
-                let (head, all) = (stream.metadata(), stream.entry_range());
+                let (head, all) = (stream.metadata(), stream.all_entry_positions());
                 let top = stream.entries(all.end.saturating_sub(1).max(all.start)..all.end).next();
                 if top.is_some_and(|top| last < top.id) {
                     return Err("The ID specified in XSETID is smaller than the target stream top item".into());
@@ -108,7 +110,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
                 let added = added.unwrap_or(head.entries_added);
                 let deleted = deleted.filter(|it| *it != StreamEntryId::ZERO).unwrap_or(head.max_deleted_id);
                 stream.set_id_counters(last, deleted, added);
-                Ok(CallReply::Done)
+                Ok(RedisReply::Done)
             })
         }))
     }),
@@ -122,9 +124,9 @@ pub(super) const NODE_ENTRIES: usize = 100;
 const TRIM_LIMIT_DEFAULT: usize = 100 * NODE_ENTRIES;
 
 pub(super) fn parse_ids(args: &mut RedisArgParser<'_>) -> Result<Vec<StreamEntryId>, Failure> {
-    let mut ids = vec![StreamEntryId::parse(args.next_bytes()?, 0)?];
+    let mut ids = vec![StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?];
     while 0 < args.remaining() {
-        ids.push(StreamEntryId::parse(args.next_bytes()?, 0)?);
+        ids.push(StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?);
     }
     Ok(ids)
 }
@@ -145,7 +147,7 @@ impl XaddIdSpec {
             [ms @ .., b'-', b'*'] => {
                 Ok(Self::AutoSequence(parse_id_part(ms).ok_or(crate::values::stream::id::INVALID_ID)?))
             }
-            _ => Ok(Self::Explicit(StreamEntryId::parse(arg, 0)?)),
+            _ => Ok(Self::Explicit(StreamEntryId::parse_with_default_sequence(arg, 0)?)),
         }
     }
 }
@@ -178,7 +180,7 @@ impl StreamTrimOptions {
             arg = args.next_bytes()?;
         }
         let threshold = if option == "MINID" {
-            TrimThreshold::MinId(StreamEntryId::parse(arg, 0)?)
+            TrimThreshold::MinId(StreamEntryId::parse_with_default_sequence(arg, 0)?)
         } else {
             let count = crate::commands::args::parse_integer(arg).ok_or(crate::commands::args::NOT_AN_INTEGER)?;
             TrimThreshold::MaxLen(usize::try_from(count).or(Err("The MAXLEN argument must be >= 0."))?)
@@ -187,7 +189,7 @@ impl StreamTrimOptions {
         Ok(())
     }
 
-    fn with_limit(trim: Option<Self>, limit: Option<usize>) -> Result<Option<Self>, Failure> {
+    fn validate_and_set_limit(trim: Option<Self>, limit: Option<usize>) -> Result<Option<Self>, Failure> {
         match (trim, limit) {
             (None, Some(1..)) => Err(Failure::invalid_argument(
                 "syntax error, LIMIT cannot be used without specifying a trimming strategy",
@@ -202,7 +204,7 @@ impl StreamTrimOptions {
 
     /// Trims a stream, and returns how many entries are gone.
     fn apply(self, stream: &mut Stream) -> usize {
-        let all = stream.entry_range();
+        let all = stream.all_entry_positions();
         let mut count = match self.threshold {
             TrimThreshold::MaxLen(keeps) => all.len().saturating_sub(keeps),
             TrimThreshold::MinId(id) => stream.range_of_ids(&(id..=StreamEntryId::MAX)).start - all.start,
@@ -236,7 +238,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
             _ => break XaddIdSpec::parse(arg)?,
         }
     };
-    let trim = StreamTrimOptions::with_limit(trimming, limit)?;
+    let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?;
     if args.remaining() < 2 || !args.remaining().is_multiple_of(2) {
         return Err(args.arity_error());
     }
@@ -247,13 +249,13 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
     while 0 < args.remaining() {
         fields.push(args.next_bytes()?.clone());
     }
-    if !entry_fits(&fields) {
+    if !entry_fits_value_size_limit(&fields) {
         let most = limits::VALUE_BYTES_MAX;
         return Err(Failure::limit_exceeded(format!("an entry has at most {most} bytes")));
     }
     Ok(Box::new(move |edit| {
         if !makes && edit.get_typed::<Stream>(&key)?.is_none() {
-            return Ok(CallReply::Nil);
+            return Ok(RedisReply::Nil);
         }
         let now = edit.now();
         edit.update_collection(&key, |stream: &mut Stream| {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime};
 
 use super::add::parse_ids;
-use super::{no_group_error, parse_name};
+use super::{no_group_error, parse_group_or_consumer_name};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
@@ -23,14 +23,14 @@ pub(crate) const XACK: CommandSpec = CommandSpec {
     summary: "Acknowledges a group's pending entries and returns their number.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
-        let (key, group, ids) = (args.next_key()?, parse_name(args)?, parse_ids(args)?);
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
+        let (key, group, ids) = (args.next_key()?, parse_group_or_consumer_name(args)?, parse_ids(args)?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
-                let Some(group) = stream.group(&group) else { return Ok(CallReply::Integer(0)) };
+                let Some(group) = stream.group(&group) else { return Ok(RedisReply::Integer(0)) };
                 let done = ids.iter().filter(|id| stream.acknowledge(group, **id)).count();
-                Ok(CallReply::from_count(done))
+                Ok(RedisReply::from_count(done))
             })
         }))
     }),
@@ -42,9 +42,9 @@ pub(crate) const XPENDING: CommandSpec = CommandSpec {
     summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| {
-        let (key, group) = (args.next_key()?, parse_name(args)?);
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
+        let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         if args.remaining() == 0 {
             return Ok(Box::new(move |view| {
                 let (stream, group) = require_group(view.get_typed::<Stream>(&key)?, &key, &group)?;
@@ -61,15 +61,15 @@ pub(crate) const XCLAIM: CommandSpec = CommandSpec {
     summary: "Transfers idle pending entries to a consumer and returns them.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(parse_xclaim),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(parse_xclaim),
 };
 
 pub(crate) const XAUTOCLAIM: CommandSpec = CommandSpec {
     name: "XAUTOCLAIM",
     synopsis: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
     summary: "Like XCLAIM, scanning from an ID. Returns the next cursor, the claimed entries, and the IDs of deleted entries.",
-    handler: CommandHandler::Write(parse_xautoclaim),
+    handler: CommandParserByKind::Write(parse_xautoclaim),
     ..XCLAIM
 };
 
@@ -88,21 +88,21 @@ fn require_group<'a>(
     found.ok_or_else(|| no_group_error(key, name))
 }
 
-fn pending_summary(stream: &Stream, group: ConsumerGroup) -> CallReply {
+fn pending_summary(stream: &Stream, group: ConsumerGroup) -> RedisReply {
     let places = stream.pending_range(group, &(StreamEntryId::ZERO..=StreamEntryId::MAX));
     let (count, end) = (places.len(), places.end);
     let id = |at| {
         let found = stream.pending_entries(if count == 0 { 0..0 } else { at..at + 1 }).next();
-        found.map_or(CallReply::Nil, |(id, _)| id.to_reply())
+        found.map_or(RedisReply::Nil, |(id, _)| id.to_reply())
     };
     let (first, last) = (id(places.start), id(end.saturating_sub(1)));
     let consumers = stream.consumers(group).into_iter().filter_map(|(name, consumer)| {
         let count = stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len();
-        let number = CallReply::Bytes(count.to_string().into());
-        (0 < count).then(|| CallReply::List(vec![CallReply::Bytes(name.to_bytes()), number]))
+        let number = RedisReply::Bytes(count.to_string().into());
+        (0 < count).then(|| RedisReply::List(vec![RedisReply::Bytes(name.to_bytes()), number]))
     });
-    let consumers = if count == 0 { CallReply::Nil } else { CallReply::List(consumers.collect()) };
-    CallReply::List(vec![CallReply::from_count(count), first, last, consumers])
+    let consumers = if count == 0 { RedisReply::Nil } else { RedisReply::List(consumers.collect()) };
+    RedisReply::List(vec![RedisReply::from_count(count), first, last, consumers])
 }
 
 fn idle_ms(now: LogTime, then: LogTime) -> u64 {
@@ -121,7 +121,7 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
     }
     let (end, count) = (args.next_bytes()?, args.next_integer()?);
     let (ids, count) = (StreamEntryId::parse_range(arg, end)?, usize::try_from(count).unwrap_or(0));
-    let consumer = (0 < args.remaining()).then(|| parse_name(args)).transpose()?;
+    let consumer = (0 < args.remaining()).then(|| parse_group_or_consumer_name(args)).transpose()?;
     Ok(Box::new(move |view| {
         let (stream, group) = require_group(view.get_typed::<Stream>(&key)?, &key, &name)?;
         let (mut room, mut visits, now) = (view.reply_budget(), view.visit_budget(), view.now());
@@ -129,7 +129,7 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
         let one = consumer.as_ref().map(|name| stream.consumer(group, name));
         let places = match one {
             None => stream.pending_range(group, &ids),
-            Some(None) => return Ok(CallReply::List(Vec::new())),
+            Some(None) => return Ok(RedisReply::List(Vec::new())),
             Some(Some(consumer)) => stream.consumer_pending_range(consumer, &ids),
         };
         let mut rows = Vec::new();
@@ -137,10 +137,10 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
             visits.charge(1)?;
             let since = idle_ms(now, pending.delivered_at);
             let name = all.iter().find(|(_, it)| it.number == pending.consumer);
-            let name = name.map_or(CallReply::Nil, |(name, _)| CallReply::Bytes(name.to_bytes()));
+            let name = name.map_or(RedisReply::Nil, |(name, _)| RedisReply::Bytes(name.to_bytes()));
             if least_idle <= since {
                 let (since, times) = (integer_reply(since), integer_reply(pending.delivery_count));
-                let row = CallReply::List(vec![id.to_reply(), name, since, times]);
+                let row = RedisReply::List(vec![id.to_reply(), name, since, times]);
                 rows.push(room.charge_reply(row, TOO_LARGE_HINT)?);
             }
             Ok::<_, Failure>(rows.len() < count)
@@ -155,12 +155,12 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
             && let Some((id, pending)) = ids.next()
             && add(id, pending)?
         {}
-        Ok(CallReply::List(rows))
+        Ok(RedisReply::List(rows))
     }))
 }
 
-pub(super) fn integer_reply(number: u64) -> CallReply {
-    CallReply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+pub(super) fn integer_reply(number: u64) -> RedisReply {
+    RedisReply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -194,7 +194,7 @@ impl XclaimOptions {
     }
 
     /// Returns the pending record of a claimed entry. `None`: it is not claimed.
-    fn try_claim(&self, before: Option<PendingEntry>, now: LogTime) -> Option<PendingEntry> {
+    fn pending_entry_if_claimable(&self, before: Option<PendingEntry>, now: LogTime) -> Option<PendingEntry> {
         let is_due = match before {
             Some(before) => self.min_idle_ms <= idle_ms(now, before.delivered_at),
             None => self.force,
@@ -204,13 +204,14 @@ impl XclaimOptions {
         is_due.then_some(PendingEntry { consumer: 0, delivered_at, delivery_count })
     }
 
-    fn entry_reply(&self, entry: StreamEntry<'_>) -> CallReply {
+    fn entry_reply(&self, entry: StreamEntry<'_>) -> RedisReply {
         if self.just_id { entry.id.to_reply() } else { entry.to_reply() }
     }
 }
 
 fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
-    let (key, name, consumer) = (args.next_key()?, parse_name(args)?, parse_name(args)?);
+    let (key, name, consumer) =
+        (args.next_key()?, parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?);
     if args.remaining() < 2 {
         return Err(args.arity_error());
     }
@@ -223,7 +224,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
     let (mut ids, mut last, mut are_ids) = (Vec::new(), None, true);
     while 0 < args.remaining() {
         let arg = args.next_bytes()?;
-        if are_ids && let Ok(id) = StreamEntryId::parse(arg, 0) {
+        if are_ids && let Ok(id) = StreamEntryId::parse_with_default_sequence(arg, 0) {
             ids.push(id);
             continue;
         }
@@ -240,7 +241,9 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
             b"RETRYCOUNT" if 0 < args.remaining() => {
                 claim.retry_count = u64::try_from(number(args, "RETRYCOUNT option")?).ok();
             }
-            b"LASTID" if 0 < args.remaining() => last = Some(StreamEntryId::parse(args.next_bytes()?, 0)?),
+            b"LASTID" if 0 < args.remaining() => {
+                last = Some(StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?)
+            }
             _ => {
                 let arg = String::from_utf8_lossy(arg);
                 return Err(format!("Unrecognized XCLAIM option '{arg}'").into());
@@ -255,7 +258,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
             let (mut claimed, mut outputs, mut gone) = (Vec::new(), Vec::new(), Vec::new());
             for id in &ids {
                 let before = stream.pending_entry(group, *id);
-                match (stream.entry(*id), claim.try_claim(before, now)) {
+                match (stream.entry(*id), claim.pending_entry_if_claimable(before, now)) {
                     (None, _) => gone.push(*id),
                     (Some(entry), Some(pending)) => {
                         outputs.push(room.charge_reply(claim.entry_reply(entry), TOO_LARGE_HINT)?);
@@ -273,19 +276,20 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
                 stream.acknowledge(group, id);
             }
             stream.transfer_pending(group, &consumer, claimed, now);
-            Ok(CallReply::List(outputs))
+            Ok(RedisReply::List(outputs))
         })
     }))
 }
 
 fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
-    let (key, name, consumer) = (args.next_key()?, parse_name(args)?, parse_name(args)?);
+    let (key, name, consumer) =
+        (args.next_key()?, parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?);
     let min_idle_ms = parse_integer(args.next_bytes()?);
     let min_idle_ms = min_idle_ms.ok_or("Invalid min-idle-time argument for XAUTOCLAIM")?;
     let min_idle_ms = u64::try_from(min_idle_ms).unwrap_or(0);
     let ids: RangeInclusive<StreamEntryId> = StreamEntryId::parse_range_start(args.next_bytes()?)?..=StreamEntryId::MAX;
     let (mut claim, mut count) = (XclaimOptions { min_idle_ms, ..XclaimOptions::default() }, COUNT_DEFAULT);
-    while let Some(option) = args.next_option() {
+    while let Some(option) = args.next_word_uppercased() {
         match option.as_str() {
             "COUNT" if 0 < args.remaining() => {
                 let asked = parse_integer(args.next_bytes()?).and_then(|count| usize::try_from(count).ok());
@@ -314,7 +318,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Fai
                     gone.push(id);
                     continue;
                 };
-                let Some(pending) = claim.try_claim(Some(before), now) else { continue };
+                let Some(pending) = claim.pending_entry_if_claimable(Some(before), now) else { continue };
                 let output = claim.entry_reply(entry);
                 if room.remaining_bytes() / 2 < output.approx_bytes() && !claimed.is_empty() {
                     next = Some(id);
@@ -329,7 +333,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Fai
             stream.transfer_pending(group, &consumer, claimed, now);
             let gone = gone.into_iter().map(StreamEntryId::to_reply).collect();
             let next = next.unwrap_or_default().to_reply();
-            Ok(CallReply::List(vec![next, CallReply::List(outputs), CallReply::List(gone)]))
+            Ok(RedisReply::List(vec![next, RedisReply::List(outputs), RedisReply::List(gone)]))
         })
     }))
 }

@@ -5,9 +5,9 @@
 
 use std::ops::Range;
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
@@ -20,8 +20,8 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
     summary: "Restores a stream from the output of ITEMS.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         if !items.iter().all(|item| is_valid_record(item.as_bytes())) {
             return Err("an item is no part of a stream, as ITEMS returns them".into());
@@ -29,7 +29,7 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
                 stream.import_records(items.iter().map(|item| item.as_bytes()));
-                Ok(CallReply::Done)
+                Ok(RedisReply::Done)
             })
         }))
     }),
@@ -43,7 +43,7 @@ impl Stream {
     /// both start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed
     /// meanwhile.
     pub(crate) fn export_page(&self, place: u64, count: usize, bytes: usize) -> (Vec<SequenceItemRef<'_>>, u64) {
-        let (entries, added) = (self.entry_range(), self.metadata().entries_added);
+        let (entries, added) = (self.all_entry_positions(), self.metadata().entries_added);
         let taken = self.prefix_range(&[CONSUMER_PENDING]);
         let at = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
         let places: Range<usize> = if place < IS_ENTRY {
@@ -92,13 +92,13 @@ impl Stream {
                     let group = numbers(1).map_or(0, |number| u64::from_be_bytes(*number));
                     let group =
                         ConsumerGroup { number: group, last_delivered: StreamEntryId::ZERO, entries_read: None };
-                    let (id, pending) = (StreamEntryId::from_prefix(&record[9..]), &record[9 + ID_BYTES..]);
+                    let (id, pending) = (StreamEntryId::decode_leading_bytes(&record[9..]), &record[9 + ID_BYTES..]);
                     self.assign_pending(group, id, PendingEntry::decode(pending));
                 }
                 CONSUMER_PENDING => {}
                 ENTRY => {
                     self.0.upsert_sorted(record, 1 + ID_BYTES);
-                    head.last_id = head.last_id.max(StreamEntryId::from_prefix(&record[1..]));
+                    head.last_id = head.last_id.max(StreamEntryId::decode_leading_bytes(&record[1..]));
                 }
                 _ => self.upsert_named_record(record),
             }
@@ -160,11 +160,11 @@ mod tests {
             if next == 0 {
                 break;
             }
-            let all = moving.entry_range();
+            let all = moving.all_entry_positions();
             moving.0.remove(all.start..all.start + 10);
             moving.append_entry(StreamEntryId::new(2_000 + parts, 0), &[Bytes::from_static(b"f")]);
         }
-        let ids = |stream: &Stream| stream.entries(stream.entry_range()).map(|it| it.id).collect::<Vec<_>>();
+        let ids = |stream: &Stream| stream.entries(stream.all_entry_positions()).map(|it| it.id).collect::<Vec<_>>();
         let copied = ids(&copy);
         assert!(ids(&moving).iter().all(|id| copied.contains(id)));
         assert!((10..20).contains(&parts));

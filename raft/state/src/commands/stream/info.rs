@@ -5,12 +5,12 @@ use steadfast_codec::types::LogTime;
 use super::add::{NO_SUCH_KEY, NODE_ENTRIES};
 use super::claim::integer_reply;
 use super::manage::no_such_group;
-use super::parse_name;
+use super::parse_group_or_consumer_name;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::sequence::SequenceItemRef;
@@ -24,8 +24,8 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
     summary: "Describes a stream, its groups, or a group's consumers.",
     category: AclCategory::Stream,
     keys: KeySpec::SECOND,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let what =
             args.next_subcommand(&[("STREAM", "key [option ...]"), ("GROUPS", "key"), ("CONSUMERS", "key group")])?;
         let key = args.next_key()?;
@@ -45,10 +45,10 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
                 let stream = stream.ok_or(NO_SUCH_KEY)?;
                 let groups = stream.groups().into_iter();
                 let groups = groups.map(|(name, it)| room.charge_reply(group_info(stream, name, it), TOO_LARGE_HINT));
-                Ok(CallReply::List(groups.collect::<Result<_, _>>()?))
+                Ok(RedisReply::List(groups.collect::<Result<_, _>>()?))
             })),
             _consumers => {
-                let group = parse_name(args)?;
+                let group = parse_group_or_consumer_name(args)?;
                 Ok(Box::new(move |view| {
                     let (stream, mut room) = (view.get_typed::<Stream>(&key)?, view.reply_budget());
                     let stream = stream.ok_or(NO_SUCH_KEY)?;
@@ -57,7 +57,7 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
                     let consumers = consumers.map(|(name, it)| {
                         room.charge_reply(consumer_info(stream, name, it, view.now()), TOO_LARGE_HINT)
                     });
-                    Ok(CallReply::List(consumers.collect::<Result<_, _>>()?))
+                    Ok(RedisReply::List(consumers.collect::<Result<_, _>>()?))
                 }))
             }
         }
@@ -70,7 +70,7 @@ const FULL_COUNT_DEFAULT: usize = 10;
 /// Parses `FULL`, and returns how many entries to list.
 fn parse_full_option(args: &mut RedisArgParser<'_>) -> Result<Option<usize>, Failure> {
     let wrong = "unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.";
-    let words = (args.next_option(), args.next_option());
+    let words = (args.next_word_uppercased(), args.next_word_uppercased());
     match (words.0.as_deref(), words.1.as_deref()) {
         (None, _) => Ok(None),
         (Some("FULL"), None) => Ok(Some(FULL_COUNT_DEFAULT)),
@@ -82,25 +82,25 @@ fn parse_full_option(args: &mut RedisArgParser<'_>) -> Result<Option<usize>, Fai
     }
 }
 
-fn map_reply(parts: impl IntoIterator<Item = (&'static str, CallReply)>) -> CallReply {
-    let text = |name: &'static str| CallReply::Bytes(name.into());
-    CallReply::Map(parts.into_iter().map(|(name, part)| (text(name), part)).collect())
+fn map_reply(parts: impl IntoIterator<Item = (&'static str, RedisReply)>) -> RedisReply {
+    let text = |name: &'static str| RedisReply::Bytes(name.into());
+    RedisReply::Map(parts.into_iter().map(|(name, part)| (text(name), part)).collect())
 }
 
-fn integer_or_nil(known: Option<u64>) -> CallReply {
-    known.map_or(CallReply::Nil, integer_reply)
+fn integer_or_nil(known: Option<u64>) -> RedisReply {
+    known.map_or(RedisReply::Nil, integer_reply)
 }
 
 /// Returns the fields that are common to replies with and without `FULL`.
-fn common_info_fields(stream: &Stream) -> Vec<(&'static str, CallReply)> {
+fn common_info_fields(stream: &Stream) -> Vec<(&'static str, RedisReply)> {
     let (head, len) = (stream.metadata(), stream.len());
     let first = stream.first_entry().map_or(StreamEntryId::ZERO, |it| it.id);
     // As many pieces as Redis would have.
     let pieces = len.div_ceil(NODE_ENTRIES);
     vec![
-        ("length", CallReply::from_count(len)),
-        ("radix-tree-keys", CallReply::from_count(pieces)),
-        ("radix-tree-nodes", CallReply::from_count(pieces + 1)),
+        ("length", RedisReply::from_count(len)),
+        ("radix-tree-keys", RedisReply::from_count(pieces)),
+        ("radix-tree-nodes", RedisReply::from_count(pieces + 1)),
         ("last-generated-id", head.last_id.to_reply()),
         ("max-deleted-entry-id", head.max_deleted_id.to_reply()),
         ("entries-added", integer_reply(head.entries_added)),
@@ -108,24 +108,24 @@ fn common_info_fields(stream: &Stream) -> Vec<(&'static str, CallReply)> {
     ]
 }
 
-fn stream_info(stream: &Stream) -> CallReply {
-    let entry = |entry: Option<StreamEntry<'_>>| entry.map_or(CallReply::Nil, StreamEntry::to_reply);
-    let all = stream.entry_range();
+fn stream_info(stream: &Stream) -> RedisReply {
+    let entry = |entry: Option<StreamEntry<'_>>| entry.map_or(RedisReply::Nil, StreamEntry::to_reply);
+    let all = stream.all_entry_positions();
     let last = stream.entries(all.end.saturating_sub(1).max(all.start)..all.end).next();
     map_reply(common_info_fields(stream).into_iter().chain([
-        ("groups", CallReply::from_count(stream.groups().len())),
+        ("groups", RedisReply::from_count(stream.groups().len())),
         ("first-entry", entry(stream.first_entry())),
         ("last-entry", entry(last)),
     ]))
 }
 
-fn group_info(stream: &Stream, name: SequenceItemRef<'_>, group: ConsumerGroup) -> CallReply {
+fn group_info(stream: &Stream, name: SequenceItemRef<'_>, group: ConsumerGroup) -> RedisReply {
     map_reply([
-        ("name", CallReply::Bytes(name.to_bytes())),
-        ("consumers", CallReply::from_count(stream.consumers(group).len())),
+        ("name", RedisReply::Bytes(name.to_bytes())),
+        ("consumers", RedisReply::from_count(stream.consumers(group).len())),
         (
             "pending",
-            CallReply::from_count(stream.pending_range(group, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len()),
+            RedisReply::from_count(stream.pending_range(group, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len()),
         ),
         ("last-delivered-id", group.last_delivered.to_reply()),
         ("entries-read", integer_or_nil(group.entries_read)),
@@ -133,12 +133,12 @@ fn group_info(stream: &Stream, name: SequenceItemRef<'_>, group: ConsumerGroup) 
     ])
 }
 
-fn consumer_info(stream: &Stream, name: SequenceItemRef<'_>, consumer: StreamConsumer, now: LogTime) -> CallReply {
+fn consumer_info(stream: &Stream, name: SequenceItemRef<'_>, consumer: StreamConsumer, now: LogTime) -> RedisReply {
     map_reply([
-        ("name", CallReply::Bytes(name.to_bytes())),
+        ("name", RedisReply::Bytes(name.to_bytes())),
         (
             "pending",
-            CallReply::from_count(
+            RedisReply::from_count(
                 stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len(),
             ),
         ),
@@ -147,11 +147,11 @@ fn consumer_info(stream: &Stream, name: SequenceItemRef<'_>, consumer: StreamCon
 }
 
 /// Returns the full reply, with up to `count` entries of each kind.
-fn full_stream_info(stream: &Stream, count: usize, mut room: ReplyBudget) -> Result<CallReply, Failure> {
-    let entries = Stream::entries_reply(stream.entries(stream.entry_range()).take(count), &mut room)?;
+fn full_stream_info(stream: &Stream, count: usize, mut room: ReplyBudget) -> Result<RedisReply, Failure> {
+    let entries = Stream::entries_reply(stream.entries(stream.all_entry_positions()).take(count), &mut room)?;
     let groups = stream.groups().into_iter();
     let groups = groups.map(|(name, group)| full_group_info(stream, name, group, count, &mut room));
-    let groups = CallReply::List(groups.collect::<Result<_, _>>()?);
+    let groups = RedisReply::List(groups.collect::<Result<_, _>>()?);
     Ok(map_reply(common_info_fields(stream).into_iter().chain([("entries", entries), ("groups", groups)])))
 }
 
@@ -161,11 +161,11 @@ fn full_group_info(
     group: ConsumerGroup,
     count: usize,
     room: &mut ReplyBudget,
-) -> Result<CallReply, Failure> {
+) -> Result<RedisReply, Failure> {
     let (every, consumers) = (StreamEntryId::ZERO..=StreamEntryId::MAX, stream.consumers(group));
     let name_of = |number| {
         let found = consumers.iter().find(|(_, it)| it.number == number);
-        found.map_or(CallReply::Nil, |(name, _)| CallReply::Bytes(name.to_bytes()))
+        found.map_or(RedisReply::Nil, |(name, _)| RedisReply::Bytes(name.to_bytes()))
     };
     let taken = stream.pending_range(group, &every);
     let pending = stream.pending_entries(taken.clone()).take(count).map(|(id, it)| {
@@ -175,31 +175,31 @@ fn full_group_info(
             integer_reply(it.delivered_at.0),
             integer_reply(it.delivery_count),
         ];
-        room.charge_reply(CallReply::List(row), TOO_LARGE_HINT)
+        room.charge_reply(RedisReply::List(row), TOO_LARGE_HINT)
     });
-    let pending = CallReply::List(pending.collect::<Result<_, _>>()?);
+    let pending = RedisReply::List(pending.collect::<Result<_, _>>()?);
     let consumers = consumers.iter().map(|(name, consumer)| {
         let taken = stream.consumer_pending_range(*consumer, &every);
-        let (pel_count, ids) = (CallReply::from_count(taken.len()), stream.consumer_pending_ids(taken).take(count));
+        let (pel_count, ids) = (RedisReply::from_count(taken.len()), stream.consumer_pending_ids(taken).take(count));
         let pending = ids.filter_map(|id| Some((id, stream.pending_entry(group, id)?)));
         let pending = pending.map(|(id, it)| {
             let row = vec![id.to_reply(), integer_reply(it.delivered_at.0), integer_reply(it.delivery_count)];
-            room.charge_reply(CallReply::List(row), TOO_LARGE_HINT)
+            room.charge_reply(RedisReply::List(row), TOO_LARGE_HINT)
         });
         Ok(map_reply([
-            ("name", CallReply::Bytes(name.to_bytes())),
+            ("name", RedisReply::Bytes(name.to_bytes())),
             ("seen-time", integer_reply(consumer.seen_at.0)),
             ("pel-count", pel_count),
-            ("pending", CallReply::List(pending.collect::<Result<_, Failure>>()?)),
+            ("pending", RedisReply::List(pending.collect::<Result<_, Failure>>()?)),
         ]))
     });
-    let consumers = CallReply::List(consumers.collect::<Result<_, Failure>>()?);
+    let consumers = RedisReply::List(consumers.collect::<Result<_, Failure>>()?);
     Ok(map_reply([
-        ("name", CallReply::Bytes(name.to_bytes())),
+        ("name", RedisReply::Bytes(name.to_bytes())),
         ("last-delivered-id", group.last_delivered.to_reply()),
         ("entries-read", integer_or_nil(group.entries_read)),
         ("lag", integer_or_nil(stream.group_lag(group))),
-        ("pel-count", CallReply::from_count(taken.len())),
+        ("pel-count", RedisReply::from_count(taken.len())),
         ("pending", pending),
         ("consumers", consumers),
     ]))

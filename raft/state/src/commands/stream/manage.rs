@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 
-use super::parse_name;
+use super::parse_group_or_consumer_name;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
@@ -21,8 +21,8 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
     category: AclCategory::Stream,
     keys: KeySpec::SECOND,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let what = args.next_subcommand(&[
             ("CREATE", "key group id [option ...]"),
             ("SETID", "key group id [option ...]"),
@@ -30,13 +30,13 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
             ("CREATECONSUMER", "key group consumer"),
             ("DELCONSUMER", "key group consumer"),
         ])?;
-        let (key, group) = (args.next_key()?, parse_name(args)?);
+        let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         match what {
             "CREATE" => parse_xgroup_create(args, key, group),
             "SETID" => parse_xgroup_setid(args, key, group),
-            "DESTROY" => Ok(destroy_group(key, group)),
+            "DESTROY" => Ok(build_xgroup_destroy_command(key, group)),
             "CREATECONSUMER" => {
-                let consumer = parse_name(args)?;
+                let consumer = parse_group_or_consumer_name(args)?;
                 Ok(Box::new(move |edit| {
                     let now = edit.now();
                     require_stream(edit.get_typed::<Stream>(&key)?)?;
@@ -46,18 +46,18 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
                         if is_new {
                             stream.touch_consumer(group, &consumer, now);
                         }
-                        Ok(CallReply::Integer(is_new.into()))
+                        Ok(RedisReply::Integer(is_new.into()))
                     })
                 }))
             }
             _delconsumer => {
-                let consumer = parse_name(args)?;
+                let consumer = parse_group_or_consumer_name(args)?;
                 Ok(Box::new(move |edit| {
                     let visits = edit.visit_budget();
                     require_stream(edit.get_typed::<Stream>(&key)?)?;
                     edit.set_event_name("XGROUP-DELCONSUMER").update_collection(&key, |stream: &mut Stream| {
                         let group = require_group(stream, &key, &group)?;
-                        Ok(CallReply::from_count(stream.remove_consumer(group, &consumer, visits)?))
+                        Ok(RedisReply::from_count(stream.remove_consumer(group, &consumer, visits)?))
                     })
                 }))
             }
@@ -78,12 +78,12 @@ pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     Failure::new(FailureKind::NoGroup, format!("No such consumer group '{name}' for key name '{key}'"))
 }
 
-fn destroy_group(key: Key, name: Bytes) -> WriteCommandFn {
+fn build_xgroup_destroy_command(key: Key, name: Bytes) -> WriteCommandFn {
     Box::new(move |edit| {
         require_stream(edit.get_typed::<Stream>(&key)?)?;
         edit.set_event_name("XGROUP-DESTROY").update_collection(&key, |stream: &mut Stream| {
             let existed = stream.group(&name).map(|group| stream.remove_group(&name, group));
-            Ok(CallReply::Integer(existed.is_some().into()))
+            Ok(RedisReply::Integer(existed.is_some().into()))
         })
     })
 }
@@ -105,10 +105,10 @@ impl XgroupStartArgs {
             b"$" => None,
             b"-" if what == "SETID" => Some(StreamEntryId::ZERO),
             b"+" if what == "SETID" => Some(StreamEntryId::MAX),
-            id => Some(StreamEntryId::parse(id, 0)?),
+            id => Some(StreamEntryId::parse_with_default_sequence(id, 0)?),
         };
         let mut start = Self { id, entries_read: None, mkstream: false };
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "MKSTREAM" if what == "CREATE" => start.mkstream = true,
                 "ENTRIESREAD" if 0 < args.remaining() => {
@@ -135,7 +135,7 @@ fn parse_xgroup_create(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> 
                 let mut stream = Stream::default();
                 stream.add_group(&name, id.unwrap_or_default(), entries_read);
                 edit.set_event_name("XGROUP-CREATE").put_content(&key, KeyContent::Collection(stream.into()), None);
-                return Ok(CallReply::Done);
+                return Ok(RedisReply::Done);
             }
             found => {
                 require_stream(found)?;
@@ -147,7 +147,7 @@ fn parse_xgroup_create(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> 
             }
             let last = stream.metadata().last_id;
             stream.add_group(&name, id.unwrap_or(last), entries_read);
-            Ok(CallReply::Done)
+            Ok(RedisReply::Done)
         })
     }))
 }
@@ -160,7 +160,7 @@ fn parse_xgroup_setid(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> R
             let group = require_group(stream, &key, &name)?;
             let last_delivered = id.unwrap_or(stream.metadata().last_id);
             stream.set_group(&name, ConsumerGroup { last_delivered, entries_read, ..group });
-            Ok(CallReply::Done)
+            Ok(RedisReply::Done)
         })
     }))
 }

@@ -16,7 +16,7 @@ pub mod range;
 pub mod read;
 
 /// Parses the name of a group or a consumer. Names are stored and compared more often than any value.
-pub(crate) fn parse_name(args: &mut RedisArgParser<'_>) -> Result<Bytes, Failure> {
+pub(crate) fn parse_group_or_consumer_name(args: &mut RedisArgParser<'_>) -> Result<Bytes, Failure> {
     let (name, most) = (args.next_bytes()?.clone(), limits::KEY_BYTES_MAX);
     if most < name.len() {
         let why = format!("the name of a group or a consumer has at most {most} bytes");

@@ -1,9 +1,9 @@
 //! Reading the entries of a stream.
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::stream::id::StreamEntryId;
@@ -15,10 +15,10 @@ pub(crate) const XLEN: CommandSpec = CommandSpec {
     summary: "Returns the number of entries in a stream.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| Ok(CallReply::from_count(view.get_typed::<Stream>(&key)?.map_or(0, Stream::len)))))
+        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<Stream>(&key)?.map_or(0, Stream::len)))))
     }),
 };
 
@@ -28,15 +28,15 @@ pub(crate) const XRANGE: CommandSpec = CommandSpec {
     summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_xrange(args, false)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_xrange(args, false)),
 };
 
 pub(crate) const XREVRANGE: CommandSpec = CommandSpec {
     name: "XREVRANGE",
     synopsis: "key end start [COUNT count]",
     summary: "Like XRANGE, in reverse order.",
-    handler: CommandHandler::Read(|args| parse_xrange(args, true)),
+    handler: CommandParserByKind::Read(|args| parse_xrange(args, true)),
     ..XRANGE
 };
 
@@ -44,16 +44,16 @@ fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCom
     let (key, first, last) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
     let ids = if reversed { StreamEntryId::parse_range(last, first) } else { StreamEntryId::parse_range(first, last) }?;
     let mut count = None;
-    while let Some(option) = args.next_option() {
+    while let Some(option) = args.next_word_uppercased() {
         if option != "COUNT" || args.remaining() == 0 {
             return Err(SYNTAX_ERROR);
         }
         count = Some(usize::try_from(args.next_integer()?).unwrap_or(0));
     }
     Ok(Box::new(move |view| {
-        let Some(stream) = view.get_typed::<Stream>(&key)? else { return Ok(CallReply::List(Vec::new())) };
+        let Some(stream) = view.get_typed::<Stream>(&key)? else { return Ok(RedisReply::List(Vec::new())) };
         if count == Some(0) {
-            return Ok(CallReply::Nil);
+            return Ok(RedisReply::Nil);
         }
         let (mut places, mut room) = (stream.range_of_ids(&ids), view.reply_budget());
         let count = count.unwrap_or(usize::MAX).min(places.len());
@@ -65,6 +65,6 @@ fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCom
         let entries = stream.entries(places).map(|it| room.charge_reply(it.to_reply(), TOO_LARGE_HINT));
         let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
         entries.reverse();
-        Ok(CallReply::List(entries))
+        Ok(RedisReply::List(entries))
     }))
 }

@@ -8,15 +8,15 @@ use std::ops::Range;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime};
 
-use super::{no_group_error, parse_name};
+use super::{no_group_error, parse_group_or_consumer_name};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
-use crate::keyspace::stored::StoredType;
+use crate::keyspace::stored::FromStoredValue;
 use crate::permissions::AclCategory;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
@@ -28,8 +28,8 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
     summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
     category: AclCategory::Stream,
     keys: KeySpec::AFTER_STREAMS,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let XreadArgs { count, streams, .. } = XreadArgs::parse(args, false)?;
         Ok(Box::new(move |view| {
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget()));
@@ -39,7 +39,7 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
                 let entries = stream.entries(stream.range_after(*id)).take(count);
                 let entries = page.add_while_fits(entries.map(StreamEntry::to_reply))?;
                 if !entries.is_empty() {
-                    read.push((key.into(), CallReply::List(entries)));
+                    read.push((key.into(), RedisReply::List(entries)));
                 }
             }
             Ok(xread_reply(read))
@@ -53,8 +53,8 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
     summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
     category: AclCategory::Stream,
     keys: KeySpec::AFTER_STREAMS,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let asked = XreadArgs::parse(args, true)?;
         let none = "Missing GROUP option for XREADGROUP";
         let (group, consumer) = asked.group.ok_or(none)?;
@@ -68,7 +68,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(edit.reply_budget()));
             for (key, after) in &asked.streams {
                 let entries = reader.read_stream(edit, key, *after, &mut page)?;
-                read.extend(entries.map(|entries| (key.into(), CallReply::List(entries))));
+                read.extend(entries.map(|entries| (key.into(), RedisReply::List(entries))));
             }
             Ok(xread_reply(read))
         }))
@@ -81,15 +81,15 @@ pub(crate) const XUNREAD: CommandSpec = CommandSpec {
     summary: "Returns the number of entries not yet delivered to a group.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
-        let (key, group) = (args.next_key()?, parse_name(args)?);
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
+        let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         Ok(Box::new(move |view| {
             // A key of another type has no such group either: that unblocks its consumers.
             let found = view.get(&key).and_then(Stream::from_stored);
             let found = found.and_then(|stream| Some((stream, stream.group(&group)?)));
             let (stream, group) = found.ok_or_else(|| no_group_error(&key, &group))?;
-            Ok(CallReply::from_count(stream.range_after(group.last_delivered).len()))
+            Ok(RedisReply::from_count(stream.range_after(group.last_delivered).len()))
         }))
     }),
 };
@@ -132,8 +132,8 @@ impl XreadArgPositions {
 }
 
 /// Builds the reply: nil if there is nothing.
-fn xread_reply(read: Vec<(CallReply, CallReply)>) -> CallReply {
-    if read.is_empty() { CallReply::Nil } else { CallReply::Named(read) }
+fn xread_reply(read: Vec<(RedisReply, RedisReply)>) -> RedisReply {
+    if read.is_empty() { RedisReply::Nil } else { RedisReply::Named(read) }
 }
 
 /// The id after which a client reads.
@@ -162,7 +162,7 @@ impl XreadArgs {
             return Err(args.arity_error());
         }
         loop {
-            let option = args.next_option().ok_or(SYNTAX_ERROR)?;
+            let option = args.next_word_uppercased().ok_or(SYNTAX_ERROR)?;
             match option.as_str() {
                 "COUNT" if 0 < args.remaining() => {
                     let asked = usize::try_from(args.next_integer()?).unwrap_or(0);
@@ -172,7 +172,9 @@ impl XreadArgs {
                 "GROUP" if 1 < args.remaining() && !for_group => {
                     return Err("The GROUP option is only supported by XREADGROUP. You called XREAD instead.".into());
                 }
-                "GROUP" if 1 < args.remaining() => group = Some((parse_name(args)?, parse_name(args)?)),
+                "GROUP" if 1 < args.remaining() => {
+                    group = Some((parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?))
+                }
                 "NOACK" if !for_group => {
                     return Err("The NOACK option is only supported by XREADGROUP. You called XREAD instead.".into());
                 }
@@ -191,7 +193,7 @@ impl XreadArgs {
             b"$" => Ok(XreadStart::Last),
             b">" if for_group => Ok(XreadStart::Undelivered),
             b">" => Err("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
-            id => StreamEntryId::parse(id, 0).map(XreadStart::Id),
+            id => StreamEntryId::parse_with_default_sequence(id, 0).map(XreadStart::Id),
         }
         };
         let streams = keys.into_iter().map(|key| Ok((key, after()?)));
@@ -222,7 +224,7 @@ impl XreadPageBudget {
     }
 
     /// Adds an entry. `None`: the page is full. Only the first can fail.
-    fn try_add(&mut self, entry: CallReply) -> Result<Option<CallReply>, Failure> {
+    fn try_add(&mut self, entry: RedisReply) -> Result<Option<RedisReply>, Failure> {
         let bytes = entry.approx_bytes();
         if !self.is_empty && (self.left == 0 || self.budget.remaining_bytes() < bytes) {
             return Ok(None);
@@ -233,7 +235,7 @@ impl XreadPageBudget {
         Ok(Some(entry))
     }
 
-    fn add_while_fits(&mut self, entries: impl Iterator<Item = CallReply>) -> Result<Vec<CallReply>, Failure> {
+    fn add_while_fits(&mut self, entries: impl Iterator<Item = RedisReply>) -> Result<Vec<RedisReply>, Failure> {
         entries.map_while(|entry| self.try_add(entry).transpose()).collect()
     }
 }
@@ -260,7 +262,7 @@ impl ConsumerGroupReader {
         key: &Key,
         after: XreadStart,
         page: &mut XreadPageBudget,
-    ) -> Result<Option<Vec<CallReply>>, Failure> {
+    ) -> Result<Option<Vec<RedisReply>>, Failure> {
         let now = edit.now();
         edit.update_collection(key, |stream: &mut Stream| {
             let group = self.find_group(Some(stream), key)?;
@@ -282,14 +284,14 @@ impl ConsumerGroupReader {
         group: ConsumerGroup,
         id: StreamEntryId,
         page: &mut XreadPageBudget,
-    ) -> Result<(Vec<CallReply>, Vec<StreamEntryId>), Failure> {
+    ) -> Result<(Vec<RedisReply>, Vec<StreamEntryId>), Failure> {
         let consumer = stream.consumer(group, &self.consumer);
         let behind = id.successor().map(|next| next..=StreamEntryId::MAX);
         let places = consumer.zip(behind).map(|(it, ids)| stream.consumer_pending_range(it, &ids));
         let mut ids: Vec<_> = stream.consumer_pending_ids(places.unwrap_or_default()).take(self.count).collect();
         let entries = page.add_while_fits(ids.iter().map(|id| {
             // It may have been deleted meanwhile.
-            let gone = || CallReply::List(vec![id.to_reply(), CallReply::Nil]);
+            let gone = || RedisReply::List(vec![id.to_reply(), RedisReply::Nil]);
             stream.entry(*id).map_or_else(gone, StreamEntry::to_reply)
         }))?;
         ids.truncate(entries.len());
@@ -314,7 +316,7 @@ impl ConsumerGroupReader {
         group: ConsumerGroup,
         page: &mut XreadPageBudget,
         now: LogTime,
-    ) -> Result<Option<Vec<CallReply>>, Failure> {
+    ) -> Result<Option<Vec<RedisReply>>, Failure> {
         let places = stream.range_after(group.last_delivered);
         let entries = stream.entries(places.clone()).take(self.count);
         let taken = page.add_while_fits(entries.map(StreamEntry::to_reply))?;

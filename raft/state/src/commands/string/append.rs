@@ -1,9 +1,9 @@
 //! Changing a part of a value.
 
-use super::{replace_keep_ttl, zero_padded_value};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use super::{read_string_zero_padded, replace_keep_ttl};
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::limit;
 use crate::permissions::AclCategory;
 
@@ -13,15 +13,15 @@ pub(crate) const APPEND: CommandSpec = CommandSpec {
     summary: "Appends to a string and returns its length.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, more) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
-            let mut bytes = zero_padded_value(edit, &key, 0)?;
+            let mut bytes = read_string_zero_padded(edit, &key, 0)?;
             bytes.extend_from_slice(more.as_bytes());
             let len = i64::try_from(bytes.len()).expect("twice a value's bound");
             replace_keep_ttl(edit, &key, bytes)?;
-            Ok(CallReply::Integer(len))
+            Ok(RedisReply::Integer(len))
         }))
     }),
 };
@@ -32,21 +32,21 @@ pub(crate) const SETRANGE: CommandSpec = CommandSpec {
     summary: "Overwrites a string from an offset and returns its length.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::LONGEST_STRING.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::LONGEST_STRING.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, offset, part) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         let start = usize::try_from(offset).map_err(|_negative| "offset is out of range")?;
         let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING_TOO_LONG)?;
         Ok(Box::new(move |edit| {
             // An empty write does not extend the value.
             let len = if part.as_bytes().is_empty() { 0 } else { end };
-            let mut bytes = zero_padded_value(edit, &key, len)?;
+            let mut bytes = read_string_zero_padded(edit, &key, len)?;
             let total = i64::try_from(bytes.len()).expect("a value is bounded");
             if 0 < len {
                 bytes[start..end].copy_from_slice(part.as_bytes());
                 replace_keep_ttl(edit, &key, bytes)?;
             }
-            Ok(CallReply::Integer(total))
+            Ok(RedisReply::Integer(total))
         }))
     }),
 };

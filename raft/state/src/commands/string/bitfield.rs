@@ -1,11 +1,11 @@
 //! `BITFIELD`: integers of any width at any bit offset of a value.
 
 use super::bits::check_offset;
-use super::{replace_keep_ttl, zero_padded_value};
+use super::{read_string_zero_padded, replace_keep_ttl};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredString;
 use crate::permissions::AclCategory;
@@ -16,20 +16,20 @@ pub(crate) const BITFIELD: CommandSpec = CommandSpec {
     summary: "Gets, sets and increments integers of up to 64 bits at any offset in a string.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: Cost::LONGEST_STRING,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::LONGEST_STRING,
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         let steps = parse_bitfield_ops(args)?;
         Ok(Box::new(move |edit| {
             let writes = steps.iter().filter(|step| !matches!(step.kind, BitfieldOpKind::Get));
             let len = writes.map(|step| step.field.end_offset().div_ceil(8)).max();
-            let mut bytes = zero_padded_value(edit, &key, len.unwrap_or(0))?;
+            let mut bytes = read_string_zero_padded(edit, &key, len.unwrap_or(0))?;
             let outputs = steps.iter().map(|step| step.execute(&mut bytes)).collect();
             // As in Redis, even a write that overflows extends the value.
             if len.is_some() && edit.get_string(&key)?.map(StoredString::value_bytes) != Some(&bytes) {
                 replace_keep_ttl(edit, &key, bytes)?;
             }
-            Ok(CallReply::List(outputs))
+            Ok(RedisReply::List(outputs))
         }))
     }),
 };
@@ -38,8 +38,8 @@ pub(crate) const BITFIELD_RO: CommandSpec = CommandSpec {
     name: "BITFIELD_RO",
     synopsis: "key [GET encoding offset [GET encoding offset ...]]",
     summary: "Read-only variant of BITFIELD.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         let steps = parse_bitfield_ops(args)?;
         if steps.iter().any(|step| !matches!(step.kind, BitfieldOpKind::Get)) {
@@ -47,8 +47,8 @@ pub(crate) const BITFIELD_RO: CommandSpec = CommandSpec {
         }
         Ok(Box::new(move |view| {
             let value = view.get_string(&key)?.map_or(&[][..], StoredString::value_bytes);
-            let read = |step: &BitfieldOp| CallReply::Integer(step.field.bits_to_integer(step.field.read(value)));
-            Ok(CallReply::List(steps.iter().map(read).collect()))
+            let read = |step: &BitfieldOp| RedisReply::Integer(step.field.bits_to_integer(step.field.read(value)));
+            Ok(RedisReply::List(steps.iter().map(read).collect()))
         }))
     }),
     ..BITFIELD
@@ -84,11 +84,11 @@ struct BitfieldOp {
 
 fn parse_bitfield_ops(args: &mut RedisArgParser<'_>) -> Result<Vec<BitfieldOp>, Failure> {
     let (mut steps, mut overflow) = (Vec::new(), BitfieldOverflow::Wrap);
-    while let Some(option) = args.next_option() {
+    while let Some(option) = args.next_word_uppercased() {
         let what: fn(i64) -> BitfieldOpKind = match option.as_str() {
             "OVERFLOW" => {
                 args.expect_option_args(1)?;
-                overflow = match args.next_option().as_deref() {
+                overflow = match args.next_word_uppercased().as_deref() {
                     Some("WRAP") => BitfieldOverflow::Wrap,
                     Some("SAT") => BitfieldOverflow::Saturate,
                     Some("FAIL") => BitfieldOverflow::Fail,
@@ -169,11 +169,11 @@ impl BitfieldSpec {
 }
 
 impl BitfieldOp {
-    fn execute(&self, value: &mut [u8]) -> CallReply {
+    fn execute(&self, value: &mut [u8]) -> RedisReply {
         let field = self.field;
         let before = field.bits_to_integer(field.read(value));
         let (wanted, answers_before) = match self.kind {
-            BitfieldOpKind::Get => return CallReply::Integer(before),
+            BitfieldOpKind::Get => return RedisReply::Integer(before),
             // Redis reads a negative value as a large unsigned one here.
             BitfieldOpKind::Set(number) if !field.signed => (i128::from(number.cast_unsigned()), true),
             BitfieldOpKind::Set(number) => (i128::from(number), true),
@@ -181,13 +181,13 @@ impl BitfieldOp {
         };
         let (least, greatest) = field.value_range();
         let fitted = match self.overflow {
-            BitfieldOverflow::Fail if !(least..=greatest).contains(&wanted) => return CallReply::Nil,
+            BitfieldOverflow::Fail if !(least..=greatest).contains(&wanted) => return RedisReply::Nil,
             BitfieldOverflow::Saturate => wanted.clamp(least, greatest),
             BitfieldOverflow::Wrap | BitfieldOverflow::Fail => wanted,
         };
         // What does not fit loses its highest bits.
         let bits = u64::try_from(fitted & i128::from(u64::MAX)).expect("64 bits are left");
         field.write(value, bits);
-        CallReply::Integer(if answers_before { before } else { field.bits_to_integer(field.read(value)) })
+        RedisReply::Integer(if answers_before { before } else { field.bits_to_integer(field.read(value)) })
     }
 }

@@ -5,11 +5,11 @@ use std::ops::Range;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 
-use super::{replace_keep_ttl, resolve_range, zero_padded_value};
+use super::{read_string_zero_padded, replace_keep_ttl, resolve_range};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::keyspace::stored::StoredString;
@@ -21,12 +21,12 @@ pub(crate) const GETBIT: CommandSpec = CommandSpec {
     summary: "Returns the bit at an offset.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, at) = (args.next_key()?, parse_bit_offset(args)?);
         Ok(Box::new(move |view| {
             let bit = string_bytes(view, &key)?.is_some_and(|value| is_bit_set(value, at));
-            Ok(CallReply::Integer(bit.into()))
+            Ok(RedisReply::Integer(bit.into()))
         }))
     }),
 };
@@ -37,12 +37,12 @@ pub(crate) const SETBIT: CommandSpec = CommandSpec {
     summary: "Sets the bit at an offset and returns its old value.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: Cost::LONGEST_STRING.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::LONGEST_STRING.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, at) = (args.next_key()?, parse_bit_offset(args)?);
         let bit = parse_bit(args)?;
         Ok(Box::new(move |edit| {
-            let mut bytes = zero_padded_value(edit, &key, at / 8 + 1)?;
+            let mut bytes = read_string_zero_padded(edit, &key, at / 8 + 1)?;
             let before = is_bit_set(&bytes, at);
             let mask = 0x80 >> (at % 8);
             if bit {
@@ -51,7 +51,7 @@ pub(crate) const SETBIT: CommandSpec = CommandSpec {
                 bytes[at / 8] &= !mask;
             }
             replace_keep_ttl(edit, &key, bytes)?;
-            Ok(CallReply::Integer(before.into()))
+            Ok(RedisReply::Integer(before.into()))
         }))
     }),
 };
@@ -62,8 +62,8 @@ pub(crate) const BITCOUNT: CommandSpec = CommandSpec {
     summary: "Counts the set bits in a string.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: Cost::BIT_SCAN.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::BIT_SCAN.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         if args.remaining() == 1 {
             return Err(SYNTAX_ERROR);
@@ -82,7 +82,7 @@ pub(crate) const BITCOUNT: CommandSpec = CommandSpec {
                 Some((start, end, _)) if end < start && start < 0 => 0..0,
                 Some((start, end, unit)) => bit_range(start, end, unit, value.len()),
             };
-            Ok(CallReply::Integer(count_set_bits(value, bits)))
+            Ok(RedisReply::Integer(count_set_bits(value, bits)))
         }))
     }),
 };
@@ -93,8 +93,8 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
     summary: "Finds the first set or clear bit in a string.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: Cost::BIT_SCAN.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::BIT_SCAN.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         let wanted = match args.next_integer()? {
             0 => false,
@@ -107,7 +107,7 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
         let unit = parse_range_unit(args)?;
         Ok(Box::new(move |view| {
             let Some(value) = string_bytes(view, &key)? else {
-                return Ok(CallReply::Integer(if wanted { -1 } else { 0 }));
+                return Ok(RedisReply::Integer(if wanted { -1 } else { 0 }));
             };
             let mut bits = bit_range(start, end.unwrap_or(-1), unit, value.len());
             // Without an end in the range, the value counts as padded with zeros.
@@ -115,7 +115,7 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
             let behind = behind.then_some(8 * value.len());
             let found = bits.find(|at| is_bit_set(value, *at) == wanted);
             let found = found.or(behind).map(|at| i64::try_from(at).expect("a value is bounded"));
-            Ok(CallReply::Integer(found.unwrap_or(-1)))
+            Ok(RedisReply::Integer(found.unwrap_or(-1)))
         }))
     }),
 };
@@ -126,9 +126,9 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
     summary: "Stores the result of a bitwise operation and returns its length.",
     category: AclCategory::Bitmap,
     keys: KeySpec::ALL_FROM_SECOND,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
-        let combine: fn(u8, u8) -> u8 = match args.next_option().as_deref() {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
+        let combine: fn(u8, u8) -> u8 = match args.next_word_uppercased().as_deref() {
             Some("AND") => |a, b| a & b,
             Some("OR") => |a, b| a | b,
             Some("XOR") => |a, b| a ^ b,
@@ -155,7 +155,7 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
             if 0 < len {
                 replace_keep_ttl(edit, &destination, result)?;
             }
-            Ok(CallReply::Integer(i64::try_from(len).expect("a value is bounded")))
+            Ok(RedisReply::Integer(i64::try_from(len).expect("a value is bounded")))
         }))
     }),
 };
@@ -185,7 +185,7 @@ fn parse_bit(args: &mut RedisArgParser<'_>) -> Result<bool, Failure> {
 
 /// Parses the unit of a range, and returns its size in bits.
 fn parse_range_unit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
-    match args.next_option().as_deref() {
+    match args.next_word_uppercased().as_deref() {
         None | Some("BYTE") => Ok(8),
         Some("BIT") => Ok(1),
         Some(_) => Err(SYNTAX_ERROR),

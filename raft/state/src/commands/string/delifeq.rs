@@ -1,8 +1,8 @@
 //! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 /// Deletes a key if it has the given value.
@@ -12,12 +12,12 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
     summary: "Deletes a key if it has this value. Returns 1 if it was deleted, otherwise 0.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_bytes()?.clone());
         Ok(Box::new(move |edit| {
             let is_equal = edit.get_string(&key)?.is_some_and(|stored| value == stored.value_bytes());
-            Ok(CallReply::Integer((is_equal && edit.remove(&key)).into()))
+            Ok(RedisReply::Integer((is_equal && edit.remove(&key)).into()))
         }))
     }),
 };
@@ -26,7 +26,7 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
 mod tests {
     use crate::commands::{CommandSpec, run_call};
     use crate::context::CommandLimitsAndSeed;
-    use crate::entry::call::{CallReply, RedisCall};
+    use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
     use crate::failure::WRONG_TYPE;
     use crate::keyspace::{AppliedKeyChanges, Keyspace};
 
@@ -34,19 +34,19 @@ mod tests {
     fn delifeq_deletes_only_an_equal_string() {
         let mut keyspace = Keyspace::default();
         for (command, expected) in [
-            ("SET lock ann", CallReply::Done),
-            ("DELIFEQ lock an", CallReply::Integer(0)),
-            ("DELIFEQ lock ann", CallReply::Integer(1)),
-            ("EXISTS lock", CallReply::Integer(0)),
-            ("DELIFEQ lock ann", CallReply::Integer(0)),
-            ("SADD set ann", CallReply::Integer(1)),
-            ("DELIFEQ set ann", CallReply::Failed(WRONG_TYPE)),
-            ("EXISTS set", CallReply::Integer(1)),
+            ("SET lock ann", RedisReply::Done),
+            ("DELIFEQ lock an", RedisReply::Integer(0)),
+            ("DELIFEQ lock ann", RedisReply::Integer(1)),
+            ("EXISTS lock", RedisReply::Integer(0)),
+            ("DELIFEQ lock ann", RedisReply::Integer(0)),
+            ("SADD set ann", RedisReply::Integer(1)),
+            ("DELIFEQ set ann", RedisReply::Failed(WRONG_TYPE)),
+            ("EXISTS set", RedisReply::Integer(1)),
         ] {
             let mut words = command.split(' ');
             let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
-            let call = RedisCall { operation, args: words.map(Into::into).collect() };
-            let context = CommandLimitsAndSeed::unlogged(0);
+            let call = RedisOpcodeAndArgs { operation, args: words.map(Into::into).collect() };
+            let context = CommandLimitsAndSeed::with_default_limits(0);
             let output = run_call(&call, &mut keyspace, &mut AppliedKeyChanges::default(), context);
             assert_eq!(output, expected, "{command}");
         }

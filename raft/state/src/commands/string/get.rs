@@ -5,9 +5,9 @@ use steadfast_codec::limits;
 
 use super::resolve_range;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
@@ -18,12 +18,12 @@ pub(crate) const GET: CommandSpec = CommandSpec {
     summary: "Returns a value.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.value_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let value = view.get_string(&key)?.map(|stored| stored.value().into_bytes());
-            Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
+            Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
         }))
     }),
 };
@@ -34,12 +34,12 @@ pub(crate) const STRLEN: CommandSpec = CommandSpec {
     summary: "Returns the length of a string.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let len = view.get_string(&key)?.map_or(0, |stored| stored.value_bytes().len());
-            Ok(CallReply::Integer(i64::try_from(len).expect("a value is bounded")))
+            Ok(RedisReply::Integer(i64::try_from(len).expect("a value is bounded")))
         }))
     }),
 };
@@ -50,8 +50,8 @@ pub(crate) const GETRANGE: CommandSpec = CommandSpec {
     summary: "Returns a substring by inclusive byte offsets.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(parse_getrange),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(parse_getrange),
 };
 
 /// Its old name.
@@ -62,7 +62,7 @@ fn parse_getrange(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failur
     Ok(Box::new(move |view| {
         let value = view.get_string(&key)?.map(|it| it.value().into_bytes()).unwrap_or_default();
         let part = if end < start && start < 0 { 0..0 } else { resolve_range(start, end, value.len()) };
-        Ok(CallReply::Bytes(value.slice(part)))
+        Ok(RedisReply::Bytes(value.slice(part)))
     }))
 }
 
@@ -72,8 +72,8 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
     summary: "Returns the values of multiple keys; nil if missing or not a string.",
     category: AclCategory::String,
     keys: KeySpec::ALL,
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Read(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
             let mut room = limits::SCAN_PAGE_BYTES_MAX;
@@ -84,9 +84,9 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
                 room = room
                     .checked_sub(len)
                     .ok_or_else(|| Failure::limit_exceeded("the values are too large together"))?;
-                Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
+                Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
             });
-            Ok(CallReply::List(values.collect::<Result<_, Failure>>()?))
+            Ok(RedisReply::List(values.collect::<Result<_, Failure>>()?))
         }))
     }),
 };

@@ -1,8 +1,8 @@
 //! `GETDEL`: read and delete.
 
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 pub(crate) const GETDEL: CommandSpec = CommandSpec {
@@ -11,13 +11,13 @@ pub(crate) const GETDEL: CommandSpec = CommandSpec {
     summary: "Returns a value and deletes its key.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.value_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |edit| {
             let value = edit.get_string(&key)?.map(|stored| stored.value().into_bytes());
             edit.remove(&key);
-            Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
+            Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
         }))
     }),
 };

@@ -1,10 +1,10 @@
 //! `GETEX`: reads a value and renews its TTL, as a sliding session needs.
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
 pub(crate) const GETEX: CommandSpec = CommandSpec {
@@ -13,10 +13,10 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
     summary: "Returns a value and sets its key's expiry.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.value_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.value_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
-        let moment = match args.next_option().as_deref() {
+        let moment = match args.next_word_uppercased().as_deref() {
             None => None,
             Some("PERSIST") => Some(None),
             Some(option @ ("EX" | "PX" | "EXAT" | "PXAT")) => Some(Some(args.next_option_expiry(option)?)),
@@ -24,7 +24,7 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
         };
         args.expect_at_most(0)?;
         Ok(Box::new(move |edit| {
-            let Some(stored) = edit.get_string(&key)? else { return Ok(CallReply::Nil) };
+            let Some(stored) = edit.get_string(&key)? else { return Ok(RedisReply::Nil) };
             let (value, before) = (stored.value().into_bytes(), stored.deadline());
             if let Some(moment) = moment {
                 let deadline = moment.map(|moment| moment.to_deadline(edit.now()));
@@ -32,7 +32,7 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
                     set_deadline(edit, &key, deadline);
                 }
             }
-            Ok(CallReply::Bytes(value))
+            Ok(RedisReply::Bytes(value))
         }))
     }),
 };

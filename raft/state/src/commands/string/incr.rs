@@ -5,10 +5,10 @@ use steadfast_codec::types::Key;
 use super::increment::apply_increment;
 use super::replace_keep_ttl;
 use crate::commands::args::NOT_AN_INTEGER;
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::entry::increment::{IncrementCommand, IncrementError, IncrementTtlPolicy};
 use crate::keyspace::stored::StoredString;
 use crate::permissions::AclCategory;
@@ -19,8 +19,8 @@ pub(crate) const INCR: CommandSpec = CommandSpec {
     summary: "Increments an integer by one.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| Ok(incr_by(args.next_key()?, 1))),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| Ok(build_incrby_command(args.next_key()?, 1))),
 };
 
 pub(crate) const DECR: CommandSpec = CommandSpec {
@@ -29,8 +29,8 @@ pub(crate) const DECR: CommandSpec = CommandSpec {
     summary: "Decrements an integer by one.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| Ok(incr_by(args.next_key()?, -1))),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| Ok(build_incrby_command(args.next_key()?, -1))),
 };
 
 pub(crate) const INCRBY: CommandSpec = CommandSpec {
@@ -39,8 +39,8 @@ pub(crate) const INCRBY: CommandSpec = CommandSpec {
     summary: "Increments an integer.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| Ok(incr_by(args.next_key()?, args.next_integer()?))),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| Ok(build_incrby_command(args.next_key()?, args.next_integer()?))),
 };
 
 pub(crate) const DECRBY: CommandSpec = CommandSpec {
@@ -49,10 +49,10 @@ pub(crate) const DECRBY: CommandSpec = CommandSpec {
     summary: "Decrements an integer.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, by) = (args.next_key()?, args.next_integer()?);
-        Ok(incr_by(key, by.checked_neg().ok_or("decrement would overflow")?))
+        Ok(build_incrby_command(key, by.checked_neg().ok_or("decrement would overflow")?))
     }),
 };
 
@@ -62,23 +62,23 @@ pub(crate) const INCRBYFLOAT: CommandSpec = CommandSpec {
     summary: "Increments a floating-point number.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let (key, by) = (args.next_key()?, args.next_bytes()?.clone());
         parse_long_double(&by)?;
         Ok(Box::new(move |edit| {
             let before = edit.get_string(&key)?.map_or(&b"0"[..], StoredString::value_bytes);
             let text = add_decimals(before, &by)?.into_bytes();
             replace_keep_ttl(edit, &key, text.clone())?;
-            Ok(CallReply::Bytes(text.into()))
+            Ok(RedisReply::Bytes(text.into()))
         }))
     }),
 };
 
-fn incr_by(key: Key, by: i64) -> WriteCommandFn {
+fn build_incrby_command(key: Key, by: i64) -> WriteCommandFn {
     let asked = IncrementCommand { key, by, initial: 0, min: None, max: None, ttl_policy: IncrementTtlPolicy::Keep };
     Box::new(move |edit| match apply_increment(edit, &asked) {
-        Ok(sum) => Ok(CallReply::Integer(sum.value)),
+        Ok(sum) => Ok(RedisReply::Integer(sum.value)),
         // Redis tells a key of another type from a string that is no number.
         Err(IncrementError::NotANumber) => edit.get_string(&asked.key).and(Err(NOT_AN_INTEGER)),
         Err(IncrementError::Overflow { .. } | IncrementError::OutOfBounds { .. }) => {

@@ -1,9 +1,9 @@
 //! `LCS`: the longest common subsequence of two values.
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredString;
 use crate::permissions::AclCategory;
@@ -17,11 +17,11 @@ pub(crate) const LCS: CommandSpec = CommandSpec {
     summary: "Returns the longest common subsequence of two strings.",
     category: AclCategory::String,
     keys: KeySpec::TWO,
-    cost: Cost::LCS.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::LCS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let (a, b) = (args.next_key()?, args.next_key()?);
         let (mut len_alone, mut places, mut shortest, mut with_len) = (false, false, 0, false);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "LEN" => len_alone = true,
                 "IDX" => places = true,
@@ -48,7 +48,7 @@ pub(crate) const LCS: CommandSpec = CommandSpec {
                 integer_reply(common.len)
             } else {
                 let bytes = common.runs.iter().rev().flat_map(|run| &a[run.a..run.a + run.len]);
-                CallReply::Bytes(bytes.copied().collect::<Vec<_>>().into())
+                RedisReply::Bytes(bytes.copied().collect::<Vec<_>>().into())
             })
         }))
     }),
@@ -99,18 +99,18 @@ impl LcsResult {
         Self { len, runs }
     }
 
-    fn to_idx_reply(&self, shortest: usize, with_len: bool) -> CallReply {
-        let place = |start: usize, len| CallReply::List(vec![integer_reply(start), integer_reply(start + len - 1)]);
+    fn to_idx_reply(&self, shortest: usize, with_len: bool) -> RedisReply {
+        let place = |start: usize, len| RedisReply::List(vec![integer_reply(start), integer_reply(start + len - 1)]);
         let runs = self.runs.iter().filter(|run| shortest <= run.len).map(|run| {
             let mut places = vec![place(run.a, run.len), place(run.b, run.len)];
             places.extend(with_len.then(|| integer_reply(run.len)));
-            CallReply::List(places)
+            RedisReply::List(places)
         });
-        let arg = |arg: &'static str| CallReply::Bytes(arg.into());
-        CallReply::Map(vec![(arg("matches"), CallReply::List(runs.collect())), (arg("len"), integer_reply(self.len))])
+        let arg = |arg: &'static str| RedisReply::Bytes(arg.into());
+        RedisReply::Map(vec![(arg("matches"), RedisReply::List(runs.collect())), (arg("len"), integer_reply(self.len))])
     }
 }
 
-fn integer_reply(number: usize) -> CallReply {
-    CallReply::Integer(i64::try_from(number).expect("a value is bounded"))
+fn integer_reply(number: usize) -> RedisReply {
+    RedisReply::Integer(i64::try_from(number).expect("a value is bounded"))
 }

@@ -24,12 +24,12 @@ use crate::limit;
 fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
     let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING_TOO_LONG)?;
     let deadline = edit.get(key).and_then(StoredKeyValue::deadline);
-    edit.put(key, &value, deadline);
+    edit.put_and_report_if_existed(key, &value, deadline);
     Ok(())
 }
 
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
-fn zero_padded_value(edit: &KeyspaceWriteView<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
+fn read_string_zero_padded(edit: &KeyspaceWriteView<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
     if limits::VALUE_BYTES_MAX < len {
         return Err(limit::STRING_TOO_LONG);
     }

@@ -3,9 +3,9 @@
 use steadfast_codec::types::{Key, Value};
 
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
@@ -17,8 +17,8 @@ pub(crate) const SET: CommandSpec = CommandSpec {
     summary: "Stores a value.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.value_reply_with_get(),
-    handler: CommandHandler::Write(parse_set),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply_if_get_option(),
+    handler: CommandParserByKind::Write(parse_set),
 };
 
 pub(crate) const SETNX: CommandSpec = CommandSpec {
@@ -27,15 +27,15 @@ pub(crate) const SETNX: CommandSpec = CommandSpec {
     summary: "Stores a value only if the key does not exist.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let absent = edit.get(&key).is_none();
             if absent {
-                edit.put(&key, &value, None);
+                edit.put_and_report_if_existed(&key, &value, None);
             }
-            Ok(CallReply::Integer(absent.into()))
+            Ok(RedisReply::Integer(absent.into()))
         }))
     }),
 };
@@ -46,8 +46,8 @@ pub(crate) const SETEX: CommandSpec = CommandSpec {
     summary: "Stores a value with a TTL in seconds.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_setex(args, SECOND_MS)),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_setex(args, SECOND_MS)),
 };
 
 pub(crate) const PSETEX: CommandSpec = CommandSpec {
@@ -56,19 +56,19 @@ pub(crate) const PSETEX: CommandSpec = CommandSpec {
     summary: "Stores a value with a TTL in milliseconds.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_setex(args, MILLISECOND_MS)),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_setex(args, MILLISECOND_MS)),
 };
 
 pub(crate) const GETSET: CommandSpec = CommandSpec {
     name: "GETSET",
     summary: "Stores a value and returns the old one.",
-    cost: Cost::ARGUMENTS.value_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let before = value_reply(edit, &key)?;
-            edit.put(&key, &value, edit.default_deadline(&key));
+            edit.put_and_report_if_existed(&key, &value, edit.default_deadline(&key));
             Ok(before)
         }))
     }),
@@ -81,14 +81,14 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
     summary: "Atomically sets multiple keys.",
     category: AclCategory::String,
     keys: KeySpec::PAIRS,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
         Ok(Box::new(move |edit| {
             for (key, value) in &pairs {
-                edit.put(key, value, edit.default_deadline(key));
+                edit.put_and_report_if_existed(key, value, edit.default_deadline(key));
             }
-            Ok(CallReply::Done)
+            Ok(RedisReply::Done)
         }))
     }),
 };
@@ -96,16 +96,16 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
 pub(crate) const MSETNX: CommandSpec = CommandSpec {
     name: "MSETNX",
     summary: "Atomically sets multiple keys, only if none exists.",
-    handler: CommandHandler::Write(|args| {
+    handler: CommandParserByKind::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
         Ok(Box::new(move |edit| {
             let absent = pairs.iter().all(|(key, _)| edit.get(key).is_none());
             if absent {
                 for (key, value) in &pairs {
-                    edit.put(key, value, None);
+                    edit.put_and_report_if_existed(key, value, None);
                 }
             }
-            Ok(CallReply::Integer(absent.into()))
+            Ok(RedisReply::Integer(absent.into()))
         }))
     }),
     ..MSET
@@ -122,7 +122,7 @@ struct SetOptions {
 impl SetOptions {
     fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         let mut options = Self::default();
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             let has_life = options.keeps_ttl || options.expiry.is_some();
             match option.as_str() {
                 "NX" if options.must_exist != Some(true) => options.must_exist = Some(false),
@@ -148,12 +148,12 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
         } else {
             edit.default_deadline(&key)
         };
-        let returned = if options.returns_old { value_reply(edit, &key)? } else { CallReply::Done };
+        let returned = if options.returns_old { value_reply(edit, &key)? } else { RedisReply::Done };
         if options.must_exist.is_some_and(|wanted| wanted != edit.get(&key).is_some()) {
-            return Ok(if options.returns_old { returned } else { CallReply::Nil });
+            return Ok(if options.returns_old { returned } else { RedisReply::Nil });
         }
         let deadline = options.expiry.map(|moment| moment.to_deadline(edit.now())).or(implied);
-        edit.put(&key, &value, deadline);
+        edit.put_and_report_if_existed(&key, &value, deadline);
         Ok(returned)
     }))
 }
@@ -167,8 +167,8 @@ fn parse_setex(args: &mut RedisArgParser<'_>, unit_ms: i64) -> Result<WriteComma
     let value = args.next_value()?;
     Ok(Box::new(move |edit| {
         let deadline = moment.to_deadline(edit.now());
-        edit.put(&key, &value, Some(deadline));
-        Ok(CallReply::Done)
+        edit.put_and_report_if_existed(&key, &value, Some(deadline));
+        Ok(RedisReply::Done)
     }))
 }
 
@@ -180,7 +180,7 @@ fn parse_key_value_pairs(args: &mut RedisArgParser<'_>) -> Result<Vec<(Key, Valu
     Ok(pairs)
 }
 
-fn value_reply(edit: &KeyspaceWriteView<'_>, key: &Key) -> Result<CallReply, Failure> {
+fn value_reply(edit: &KeyspaceWriteView<'_>, key: &Key) -> Result<RedisReply, Failure> {
     let value = edit.get_string(key)?.map(|stored| stored.value().into_bytes());
-    Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
+    Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
 }

@@ -4,10 +4,10 @@ use steadfast_codec::types::{Key, Value};
 
 use super::score_to_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::zset::SortedSet;
@@ -18,8 +18,8 @@ pub(crate) const ZADD: CommandSpec = CommandSpec {
     summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(parse_zadd),
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(parse_zadd),
 };
 
 pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
@@ -28,8 +28,8 @@ pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
     summary: "Increments the score of a sorted set member.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, by) = (args.next_key()?, parse_float(args.next_bytes()?)?);
         let member = args.next_value()?;
         Ok(Box::new(move |edit| {
@@ -48,14 +48,14 @@ pub(crate) const ZREM: CommandSpec = CommandSpec {
     summary: "Removes members from a sorted set and returns the number removed.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let removed = edit.update_collection(&key, |set: &mut SortedSet| {
                 Ok(members.iter().filter(|member| set.remove(member.as_bytes())).count())
             });
-            Ok(CallReply::from_count(removed?))
+            Ok(RedisReply::from_count(removed?))
         }))
     }),
 };
@@ -112,7 +112,7 @@ fn parse_zadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
         members.push((parse_float(args.next_bytes()?)?, args.next_value()?));
     }
     if !adds {
-        return Ok(set_scores(key, members, only, changes_count));
+        return Ok(build_zadd_command(key, members, only, changes_count));
     }
     Ok(Box::new(move |edit| {
         let (by, member) = &members[0];
@@ -122,7 +122,7 @@ fn parse_zadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
 }
 
 /// Gives members their scores, and counts those that are new or, if `changes_count`, those that changed.
-pub(super) fn set_scores(
+pub(super) fn build_zadd_command(
     key: Key,
     members: Vec<(f64, Value)>,
     only: ZaddCondition,
@@ -139,18 +139,18 @@ pub(super) fn set_scores(
                     changed += 1;
                 }
             }
-            Ok(CallReply::from_count(if changes_count { changed } else { added }))
+            Ok(RedisReply::from_count(if changes_count { changed } else { added }))
         })
     })
 }
 
 const XX_AND_NX: &str = "XX and NX options at the same time are not compatible";
 
-fn increment_member(set: &mut SortedSet, by: f64, member: &Value, only: ZaddCondition) -> Result<CallReply, Failure> {
+fn increment_member(set: &mut SortedSet, by: f64, member: &Value, only: ZaddCondition) -> Result<RedisReply, Failure> {
     let before = set.score(member.as_bytes());
     let sum = add_to_score(before, by)?;
     if !only.allows(before, sum) {
-        return Ok(CallReply::Nil);
+        return Ok(RedisReply::Nil);
     }
     set.set(member.as_bytes(), sum);
     Ok(score_to_reply(sum))

@@ -6,14 +6,14 @@ use steadfast_codec::types::Key;
 
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::number::parse_float;
 use crate::commands::set::combine::parse_limit;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::context::ItemVisitBudget;
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::{Failure, WRONG_TYPE};
-use crate::keyspace::stored::{StoredKeyValue, StoredType};
+use crate::keyspace::stored::{FromStoredValue, StoredKeyValue};
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
 use crate::values::map::FieldMap;
@@ -26,14 +26,14 @@ pub(crate) const ZUNION: CommandSpec = CommandSpec {
     summary: "Returns the union of sorted sets, summing scores by default.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| parse_combine(args, SetOperator::Union)),
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| parse_combine(args, SetOperator::Union)),
 };
 
 pub(crate) const ZINTER: CommandSpec = CommandSpec {
     name: "ZINTER",
     summary: "Returns the intersection of sorted sets, summing scores by default.",
-    handler: CommandHandler::Read(|args| parse_combine(args, SetOperator::Intersection)),
+    handler: CommandParserByKind::Read(|args| parse_combine(args, SetOperator::Intersection)),
     ..ZUNION
 };
 
@@ -43,8 +43,8 @@ pub(crate) const ZDIFF: CommandSpec = CommandSpec {
     summary: "Returns the difference between the first sorted set and the others.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| parse_combine(args, SetOperator::Difference)),
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| parse_combine(args, SetOperator::Difference)),
 };
 
 pub(crate) const ZUNIONSTORE: CommandSpec = CommandSpec {
@@ -53,14 +53,14 @@ pub(crate) const ZUNIONSTORE: CommandSpec = CommandSpec {
     summary: "Stores the result of ZUNION and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST_AND_COUNTED,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| parse_combine_store(args, SetOperator::Union)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, SetOperator::Union)),
 };
 
 pub(crate) const ZINTERSTORE: CommandSpec = CommandSpec {
     name: "ZINTERSTORE",
     summary: "Stores the result of ZINTER and returns its size.",
-    handler: CommandHandler::Copy(|args| parse_combine_store(args, SetOperator::Intersection)),
+    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, SetOperator::Intersection)),
     ..ZUNIONSTORE
 };
 
@@ -70,8 +70,8 @@ pub(crate) const ZDIFFSTORE: CommandSpec = CommandSpec {
     summary: "Stores the result of ZDIFF and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST_AND_COUNTED,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| parse_combine_store(args, SetOperator::Difference)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, SetOperator::Difference)),
 };
 
 pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
@@ -80,18 +80,18 @@ pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
     summary: "Returns the size of the intersection of sorted sets, up to a limit.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| {
-        let (keys, limit) = (parse_numkeys(args)?, parse_limit(args)?);
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
+        let (keys, limit) = (parse_numkeys_and_keys(args)?, parse_limit(args)?);
         let asked = ZsetCombineArgs::with_defaults(keys, SetOperator::Intersection);
         Ok(Box::new(move |view| {
             let members = asked.combined_scores(|key| view.get(key), view.visit_budget())?;
-            Ok(CallReply::from_count(members.len().min(limit)))
+            Ok(RedisReply::from_count(members.len().min(limit)))
         }))
     }),
 };
 
-fn parse_numkeys(args: &mut RedisArgParser<'_>) -> Result<Vec<Key>, Failure> {
+fn parse_numkeys_and_keys(args: &mut RedisArgParser<'_>) -> Result<Vec<Key>, Failure> {
     let none = format!("at least 1 input key is needed for '{}' command", args.command_name());
     args.next_counted_keys(NOT_AN_INTEGER, Failure::from(none), SYNTAX_ERROR)
 }
@@ -119,8 +119,8 @@ impl ZsetCombineArgs {
     }
 
     fn parse(args: &mut RedisArgParser<'_>, how: SetOperator, stores: bool) -> Result<Self, Failure> {
-        let mut asked = Self::with_defaults(parse_numkeys(args)?, how);
-        while let Some(option) = args.next_option() {
+        let mut asked = Self::with_defaults(parse_numkeys_and_keys(args)?, how);
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "WITHSCORES" if !stores => asked.with_scores = true,
                 "WEIGHTS" if how != SetOperator::Difference && asked.keys.len() <= args.remaining() => {
@@ -130,7 +130,7 @@ impl ZsetCombineArgs {
                     }
                 }
                 "AGGREGATE" if how != SetOperator::Difference => {
-                    asked.aggregate = match args.next_option().as_deref() {
+                    asked.aggregate = match args.next_word_uppercased().as_deref() {
                         Some("SUM") => |a, b| a + b,
                         Some("MIN") => f64::min,
                         Some("MAX") => f64::max,
@@ -250,6 +250,6 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> Resul
         let set = asked.to_sorted_set(|key| edit.get(key), edit.visit_budget())?;
         let count = set.len();
         edit.put_content(&destination, KeyContent::Collection(set.into()), None);
-        Ok(CallReply::from_count(count))
+        Ok(RedisReply::from_count(count))
     }))
 }

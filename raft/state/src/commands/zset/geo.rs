@@ -18,13 +18,13 @@ use std::ops::Range;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, Value};
 
-use super::add::{ZADD, ZaddCondition, set_scores};
+use super::add::{ZADD, ZaddCondition, build_zadd_command};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
+use crate::commands::cost::CommandWorkAndReplyCost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, parse_float};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -36,8 +36,8 @@ pub(crate) const GEOADD: CommandSpec = CommandSpec {
     summary: "Adds or moves members of a geospatial index. Returns the number added, or with CH changed.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         if args.remaining() < 3 {
             return Err(args.arity_error());
@@ -61,7 +61,7 @@ pub(crate) const GEOADD: CommandSpec = CommandSpec {
             let place = GeoPoint::parse(args.next_bytes()?, args.next_bytes()?)?;
             members.push((place.to_score(), args.next_value()?));
         }
-        Ok(set_scores(key, members, only, changes_count))
+        Ok(build_zadd_command(key, members, only, changes_count))
     }),
 };
 
@@ -71,15 +71,17 @@ pub(crate) const GEOPOS: CommandSpec = CommandSpec {
     summary: "Returns the longitude and latitude of members.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_per_member_read(args, |score| GeoPoint::from_score(score).to_reply())),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
+        parse_geopos_or_geohash(args, |score| GeoPoint::from_score(score).to_reply())
+    }),
 };
 
 pub(crate) const GEOHASH: CommandSpec = CommandSpec {
     name: "GEOHASH",
     summary: "Returns the standard geohashes of members.",
-    handler: CommandHandler::Read(|args| {
-        parse_per_member_read(args, |score| CallReply::Bytes(GeoPoint::from_score(score).geohash().into()))
+    handler: CommandParserByKind::Read(|args| {
+        parse_geopos_or_geohash(args, |score| RedisReply::Bytes(GeoPoint::from_score(score).geohash().into()))
     }),
     ..GEOPOS
 };
@@ -90,18 +92,18 @@ pub(crate) const GEODIST: CommandSpec = CommandSpec {
     summary: "Returns the distance between two members, in metres by default.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, one, other) = (args.next_key()?, args.next_value()?, args.next_value()?);
         let unit = if args.remaining() == 0 { 1.0 } else { parse_unit(args)? };
         if 0 < args.remaining() {
             return Err(SYNTAX_ERROR);
         }
         Ok(Box::new(move |view| {
-            let Some(set) = view.get_typed::<SortedSet>(&key)? else { return Ok(CallReply::Nil) };
+            let Some(set) = view.get_typed::<SortedSet>(&key)? else { return Ok(RedisReply::Nil) };
             let place = |member: &Value| set.score(member.as_bytes()).map(GeoPoint::from_score);
             let distance = place(&one).zip(place(&other)).map(|(one, other)| one.distance_m(other));
-            Ok(distance.map_or(CallReply::Nil, |distance| distance_reply(distance / unit)))
+            Ok(distance.map_or(RedisReply::Nil, |distance| distance_reply(distance / unit)))
         }))
     }),
 };
@@ -112,8 +114,8 @@ pub(crate) const GEOSEARCH: CommandSpec = CommandSpec {
     summary: "Returns the members within a circle or box around a point or member.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         if args.remaining() < 6 {
             return Err(args.arity_error());
         }
@@ -129,8 +131,8 @@ pub(crate) const GEOSEARCHSTORE: CommandSpec = CommandSpec {
     category: AclCategory::Geo,
     keys: KeySpec::TWO,
     // The last bit of a sine differs between machines.
-    cost: Cost::KEYS,
-    handler: CommandHandler::Nondeterministic(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Nondeterministic(|args| {
         if args.remaining() < 7 {
             return Err(args.arity_error());
         }
@@ -147,16 +149,16 @@ pub(crate) const GEOSEARCHSTORE: CommandSpec = CommandSpec {
             };
             let found: Vec<_> = search.sorted_matches(&view, &source)?.iter().flat_map(scored).collect();
             let destination = || Bytes::copy_from_slice(destination.as_bytes());
-            stage.write_nested(&DEL, vec![destination()])?;
+            stage.run_and_record_write_command(&DEL, vec![destination()])?;
             for some in found.chunks(STORED_AT_ONCE) {
-                stage.write_nested(&ZADD, [&[destination()], some].concat())?;
+                stage.run_and_record_write_command(&ZADD, [&[destination()], some].concat())?;
             }
-            Ok(CallReply::from_count(found.len() / 2))
+            Ok(RedisReply::from_count(found.len() / 2))
         }))
     }),
 };
 
-pub(crate) const GEORADIUS: CommandSpec = georadius_command(
+pub(crate) const GEORADIUS: CommandSpec = georadius_command_spec(
     "GEORADIUS",
     "key longitude latitude radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     "Like GEOSEARCH with FROMLONLAT and BYRADIUS.",
@@ -164,23 +166,23 @@ pub(crate) const GEORADIUS: CommandSpec = georadius_command(
 );
 
 pub(crate) const GEORADIUS_RO: CommandSpec =
-    georadius_command("GEORADIUS_RO", GEORADIUS.synopsis, "Same as GEORADIUS.", parse_georadius);
+    georadius_command_spec("GEORADIUS_RO", GEORADIUS.synopsis, "Same as GEORADIUS.", parse_georadius);
 
-pub(crate) const GEORADIUSBYMEMBER: CommandSpec = georadius_command(
+pub(crate) const GEORADIUSBYMEMBER: CommandSpec = georadius_command_spec(
     "GEORADIUSBYMEMBER",
     "key member radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     "Like GEOSEARCH with FROMMEMBER and BYRADIUS.",
     parse_georadiusbymember,
 );
 
-pub(crate) const GEORADIUSBYMEMBER_RO: CommandSpec = georadius_command(
+pub(crate) const GEORADIUSBYMEMBER_RO: CommandSpec = georadius_command_spec(
     "GEORADIUSBYMEMBER_RO",
     GEORADIUSBYMEMBER.synopsis,
     "Same as GEORADIUSBYMEMBER.",
     parse_georadiusbymember,
 );
 
-const fn georadius_command(
+const fn georadius_command_spec(
     name: &'static str,
     synopsis: &'static str,
     summary: &'static str,
@@ -192,8 +194,8 @@ const fn georadius_command(
         summary,
         category: AclCategory::Geo,
         keys: KeySpec::FIRST,
-        cost: Cost::KEYS.searching(),
-        handler: CommandHandler::Read(parse),
+        cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
+        handler: CommandParserByKind::Read(parse),
     }
 }
 
@@ -272,12 +274,12 @@ impl GeoPoint {
         (0..11).map(letter).collect()
     }
 
-    fn to_reply(self) -> CallReply {
+    fn to_reply(self) -> RedisReply {
         let shown = |degrees: f64| {
             let text = format!("{degrees:.17}");
-            CallReply::Number(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+            RedisReply::Number(text.trim_end_matches('0').trim_end_matches('.').to_owned())
         };
-        CallReply::List(vec![shown(self.longitude), shown(self.latitude)])
+        RedisReply::List(vec![shown(self.longitude), shown(self.latitude)])
     }
 
     fn distance_m(self, other: Self) -> f64 {
@@ -303,13 +305,13 @@ fn compact_bits(bits: u64) -> u64 {
     (0..32).map(|at| (bits >> (2 * at) & 1) << at).sum()
 }
 
-fn distance_reply(distance: f64) -> CallReply {
-    CallReply::Bytes(format!("{distance:.4}").into())
+fn distance_reply(distance: f64) -> RedisReply {
+    RedisReply::Bytes(format!("{distance:.4}").into())
 }
 
 /// Parses a unit, and returns its length in metres.
 fn parse_unit(args: &mut RedisArgParser<'_>) -> Result<f64, Failure> {
-    match args.next_option().as_deref() {
+    match args.next_word_uppercased().as_deref() {
         Some("M") => Ok(1.0),
         Some("KM") => Ok(1_000.0),
         Some("FT") => Ok(0.3048),
@@ -320,16 +322,19 @@ fn parse_unit(args: &mut RedisArgParser<'_>) -> Result<f64, Failure> {
 }
 
 /// Replies for each named member, with nil for missing ones.
-fn parse_per_member_read(args: &mut RedisArgParser<'_>, reply: fn(f64) -> CallReply) -> Result<ReadCommandFn, Failure> {
+fn parse_geopos_or_geohash(
+    args: &mut RedisArgParser<'_>,
+    reply: fn(f64) -> RedisReply,
+) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let members = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
     Ok(Box::new(move |view| {
         let (set, mut room) = (view.get_typed::<SortedSet>(&key)?, view.reply_budget());
         let replies = members.iter().map(|member| {
             let score = set.and_then(|set| set.score(member.as_bytes()));
-            room.charge_reply(score.map_or(CallReply::Nil, reply), "ask for fewer members at once")
+            room.charge_reply(score.map_or(RedisReply::Nil, reply), "ask for fewer members at once")
         });
-        Ok(CallReply::List(replies.collect::<Result<_, _>>()?))
+        Ok(RedisReply::List(replies.collect::<Result<_, _>>()?))
     }))
 }
 
@@ -461,7 +466,7 @@ impl GeoSearchArgs {
         let is_search = centre.is_none();
         let (mut descending, mut count, mut any, mut with) = (None, None, false, GeoWithOptions::default());
         let (stores, mut stores_distance) = (args.command_name() == "geosearchstore", false);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "WITHDIST" => with.distance = true,
                 "WITHHASH" => with.hash = true,
@@ -506,7 +511,7 @@ impl GeoSearchArgs {
             let mut room = view.reply_budget();
             let found = self.sorted_matches(view, &key)?.into_iter();
             let found = found.map(|it| room.charge_reply(self.match_reply(it), TOO_LARGE_HINT));
-            Ok(CallReply::List(found.collect::<Result<_, _>>()?))
+            Ok(RedisReply::List(found.collect::<Result<_, _>>()?))
         })
     }
 
@@ -558,18 +563,18 @@ impl GeoSearchArgs {
         Ok(found)
     }
 
-    fn match_reply(&self, (distance, scored): (f64, ScoredMember<'_>)) -> CallReply {
+    fn match_reply(&self, (distance, scored): (f64, ScoredMember<'_>)) -> RedisReply {
         let GeoWithOptions { distance: with_distance, hash, coord } = self.with;
-        let name = CallReply::Bytes(scored.member.to_bytes());
+        let name = RedisReply::Bytes(scored.member.to_bytes());
         if !with_distance && !hash && !coord {
             return name;
         }
         let mut parts = vec![name];
         parts.extend(with_distance.then(|| distance_reply(distance / self.unit)));
         let bits = || i64::try_from(saturating_u64(scored.score)).unwrap_or(i64::MAX);
-        parts.extend(hash.then(|| CallReply::Integer(bits())));
+        parts.extend(hash.then(|| RedisReply::Integer(bits())));
         parts.extend(coord.then(|| GeoPoint::from_score(scored.score).to_reply()));
-        CallReply::List(parts)
+        RedisReply::List(parts)
     }
 }
 
@@ -589,7 +594,7 @@ mod tests {
         let palermo = GeoPoint::from_score(palermo.to_score());
         assert_eq!(palermo.geohash(), "sqc8b49rny0");
         let catania = GeoPoint::from_score(geo_point(15.087269, 37.502669).to_score());
-        assert_eq!(distance_reply(palermo.distance_m(catania)), CallReply::Bytes("166274.1516".into()));
+        assert_eq!(distance_reply(palermo.distance_m(catania)), RedisReply::Bytes("166274.1516".into()));
     }
 
     #[test]

@@ -2,9 +2,9 @@
 
 use super::score_to_reply;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, scan};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::map::FieldPair;
@@ -16,13 +16,13 @@ pub(crate) const ZSCORE: CommandSpec = CommandSpec {
     summary: "Returns the score of a sorted set member.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let (key, member) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<SortedSet>(&key)?;
             let score = set.and_then(|set| set.score(member.as_bytes()));
-            Ok(score.map_or(CallReply::Nil, score_to_reply))
+            Ok(score.map_or(RedisReply::Nil, score_to_reply))
         }))
     }),
 };
@@ -33,14 +33,14 @@ pub(crate) const ZMSCORE: CommandSpec = CommandSpec {
     summary: "Returns the scores of multiple sorted set members.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<SortedSet>(&key)?;
             let score = |member: &[u8]| set.and_then(|set| set.score(member));
-            let scores = members.iter().map(|it| score(it.as_bytes()).map_or(CallReply::Nil, score_to_reply));
-            Ok(CallReply::List(scores.collect()))
+            let scores = members.iter().map(|it| score(it.as_bytes()).map_or(RedisReply::Nil, score_to_reply));
+            Ok(RedisReply::List(scores.collect()))
         }))
     }),
 };
@@ -51,11 +51,11 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
     summary: "Returns the number of members in a sorted set.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            Ok(CallReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
+            Ok(RedisReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
         }))
     }),
 };
@@ -63,16 +63,16 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
 pub(crate) const ZRANK: CommandSpec = CommandSpec {
     name: "ZRANK",
     summary: "Returns a member's rank by ascending score.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zrank(args, |_set, rank| rank)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zrank(args, |_set, rank| rank)),
     ..ZSCORE
 };
 
 pub(crate) const ZREVRANK: CommandSpec = CommandSpec {
     name: "ZREVRANK",
     summary: "Returns a member's rank by descending score.",
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zrank(args, |set, rank| set.len() - 1 - rank)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zrank(args, |set, rank| set.len() - 1 - rank)),
     ..ZSCORE
 };
 
@@ -82,9 +82,9 @@ pub(crate) const ZRANDMEMBER: CommandSpec = CommandSpec {
     summary: "Returns random members of a sorted set. A negative count allows duplicates.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::UNBOUNDED,
-    handler: CommandHandler::Read(|args| {
-        scan::parse_random_member(args, "WITHSCORES", SortedSet::find_members, score_reply)
+    cost: CommandWorkAndReplyCost::UNBOUNDED,
+    handler: CommandParserByKind::Read(|args| {
+        scan::parse_random_member(args, "WITHSCORES", SortedSet::find_zset_for_scan, score_reply)
     }),
 };
 
@@ -94,13 +94,13 @@ pub(crate) const ZSCAN: CommandSpec = CommandSpec {
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
-        scan::parse_collection_scan(args, SortedSet::find_members, |pair| Some(score_reply(pair)))
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
+        scan::parse_collection_scan(args, SortedSet::find_zset_for_scan, |pair| Some(score_reply(pair)))
     }),
 };
 
-fn score_reply(pair: FieldPair<'_>) -> CallReply {
+fn score_reply(pair: FieldPair<'_>) -> RedisReply {
     score_to_reply(decode_score(pair.value.bytes()))
 }
 
@@ -109,6 +109,6 @@ fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> us
     Ok(Box::new(move |view| {
         let set = view.get_typed::<SortedSet>(&key)?;
         let rank = set.and_then(|set| Some(shown(set, set.rank(member.as_bytes())?)));
-        Ok(rank.map_or(CallReply::Nil, CallReply::from_count))
+        Ok(rank.map_or(RedisReply::Nil, RedisReply::from_count))
     }))
 }

@@ -5,7 +5,7 @@ use steadfast_codec::types::Key;
 use super::number::format_float;
 use super::scan::ScannedCollection;
 use crate::context::ReplyBudget;
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::values::zset::{ScoredMember, SortedSet};
@@ -20,38 +20,41 @@ pub mod range;
 
 const TOO_LARGE_HINT: &str = "ask for fewer members at once";
 
-fn score_to_reply(score: f64) -> CallReply {
-    CallReply::Number(format_float(score))
+fn score_to_reply(score: f64) -> RedisReply {
+    RedisReply::Number(format_float(score))
 }
 
 fn members_reply<'a>(
     members: impl Iterator<Item = ScoredMember<'a>>,
     with_scores: bool,
     mut room: ReplyBudget,
-) -> Result<CallReply, Failure> {
+) -> Result<RedisReply, Failure> {
     if with_scores {
         let pairs = members.map(|it| {
             let name = room.charge_reply(it.member_reply(), TOO_LARGE_HINT)?;
             Ok((name, room.charge_reply(it.score_reply(), TOO_LARGE_HINT)?))
         });
-        return Ok(CallReply::Pairs(pairs.collect::<Result<_, Failure>>()?));
+        return Ok(RedisReply::Pairs(pairs.collect::<Result<_, Failure>>()?));
     }
     let names = members.map(|it| room.charge_reply(it.member_reply(), TOO_LARGE_HINT));
-    Ok(CallReply::List(names.collect::<Result<_, _>>()?))
+    Ok(RedisReply::List(names.collect::<Result<_, _>>()?))
 }
 
 impl SortedSet {
-    fn find_members<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
+    fn find_zset_for_scan<'a>(
+        view: &'a KeyspaceReadView<'_>,
+        key: &Key,
+    ) -> Result<Option<ScannedCollection<'a>>, Failure> {
         Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(&set.scores)))
     }
 }
 
 impl ScoredMember<'_> {
-    fn member_reply(self) -> CallReply {
-        CallReply::Bytes(self.member.to_bytes())
+    fn member_reply(self) -> RedisReply {
+        RedisReply::Bytes(self.member.to_bytes())
     }
 
-    fn score_reply(self) -> CallReply {
+    fn score_reply(self) -> RedisReply {
         score_to_reply(self.score)
     }
 }

@@ -6,9 +6,9 @@ use steadfast_codec::types::Key;
 
 use super::members_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
@@ -20,14 +20,14 @@ pub(crate) const ZPOPMIN: CommandSpec = CommandSpec {
     summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::POP,
-    handler: CommandHandler::Write(|args| parse_zpop(args, ZsetEnd::Min)),
+    cost: CommandWorkAndReplyCost::POP,
+    handler: CommandParserByKind::Write(|args| parse_zpop(args, ZsetEnd::Min)),
 };
 
 pub(crate) const ZPOPMAX: CommandSpec = CommandSpec {
     name: "ZPOPMAX",
     summary: "Removes and returns the highest-scoring members of a sorted set, with their scores.",
-    handler: CommandHandler::Write(|args| parse_zpop(args, ZsetEnd::Max)),
+    handler: CommandParserByKind::Write(|args| parse_zpop(args, ZsetEnd::Max)),
     ..ZPOPMIN
 };
 
@@ -37,8 +37,8 @@ pub(crate) const ZMPOP: CommandSpec = CommandSpec {
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(parse_zmpop),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(parse_zmpop),
 };
 
 pub(crate) const BZPOPMIN: CommandSpec = CommandSpec {
@@ -47,14 +47,14 @@ pub(crate) const BZPOPMIN: CommandSpec = CommandSpec {
     summary: "Like BZPOPMAX, for the lowest score.",
     category: AclCategory::SortedSet,
     keys: KeySpec::ALL_BUT_LAST,
-    cost: Cost::ARGUMENTS,
-    handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Min)),
+    cost: CommandWorkAndReplyCost::ARGUMENTS,
+    handler: CommandParserByKind::Write(|args| parse_blocking_zpop(args, ZsetEnd::Min)),
 };
 
 pub(crate) const BZPOPMAX: CommandSpec = CommandSpec {
     name: "BZPOPMAX",
     summary: "Pops the highest-scoring member of the first non-empty sorted set, and returns the key, member and score. Blocks like BLPOP.",
-    handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Max)),
+    handler: CommandParserByKind::Write(|args| parse_blocking_zpop(args, ZsetEnd::Max)),
     ..BZPOPMIN
 };
 
@@ -64,8 +64,8 @@ pub(crate) const BZMPOP: CommandSpec = CommandSpec {
     summary: "Blocking variant of ZMPOP.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED_BY_SECOND,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Write(|args| {
         let timeout = args.next_bytes()?;
         let pop = parse_zmpop(args)?;
         parse_block_timeout(timeout)?;
@@ -85,13 +85,13 @@ fn parse_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteComman
     let count = args.next_optional_count()?;
     Ok(Box::new(move |edit| {
         if edit.get_typed::<SortedSet>(&key)?.is_none() {
-            return Ok(CallReply::List(Vec::new()));
+            return Ok(RedisReply::List(Vec::new()));
         }
         let taken = pop_members(edit, &key, end, count.unwrap_or(1))?;
         Ok(match count {
             // Without a count the reply is flat, in both protocol versions.
-            None => CallReply::List(taken.into_iter().flat_map(<[CallReply; 2]>::from).collect()),
-            Some(_) => CallReply::Pairs(taken),
+            None => RedisReply::List(taken.into_iter().flat_map(<[RedisReply; 2]>::from).collect()),
+            Some(_) => RedisReply::Pairs(taken),
         })
     }))
 }
@@ -100,26 +100,26 @@ fn parse_zmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>
     let none = "numkeys should be greater than 0";
     let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_arg_after_keys(&keys)?;
-    let end = match args.next_option().as_deref() {
+    let end = match args.next_word_uppercased().as_deref() {
         Some("MIN") => ZsetEnd::Min,
         Some("MAX") => ZsetEnd::Max,
         _ => return Err(SYNTAX_ERROR),
     };
     let count = crate::commands::list::pop::parse_count(args)?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first_existing::<SortedSet>(&keys)? else { return Ok(CallReply::Nil) };
-        let pair = |(member, score)| CallReply::List(vec![member, score]);
+        let Some(key) = edit.first_existing_key::<SortedSet>(&keys)? else { return Ok(RedisReply::Nil) };
+        let pair = |(member, score)| RedisReply::List(vec![member, score]);
         let members = pop_members(edit, key, end, count)?.into_iter().map(pair).collect();
-        Ok(CallReply::List(vec![key.into(), CallReply::List(members)]))
+        Ok(RedisReply::List(vec![key.into(), RedisReply::List(members)]))
     }))
 }
 
 fn parse_blocking_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteCommandFn, Failure> {
     let keys = args.keys_before_timeout()?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first_existing::<SortedSet>(&keys)? else { return Ok(CallReply::Nil) };
-        let member = pop_members(edit, key, end, 1)?.into_iter().flat_map(<[CallReply; 2]>::from);
-        Ok(CallReply::List([key.into()].into_iter().chain(member).collect()))
+        let Some(key) = edit.first_existing_key::<SortedSet>(&keys)? else { return Ok(RedisReply::Nil) };
+        let member = pop_members(edit, key, end, 1)?.into_iter().flat_map(<[RedisReply; 2]>::from);
+        Ok(RedisReply::List([key.into()].into_iter().chain(member).collect()))
     }))
 }
 
@@ -129,7 +129,7 @@ fn pop_members(
     key: &Key,
     end: ZsetEnd,
     count: usize,
-) -> Result<Vec<(CallReply, CallReply)>, Failure> {
+) -> Result<Vec<(RedisReply, RedisReply)>, Failure> {
     let room = edit.reply_budget();
     edit.set_event_name(if end == ZsetEnd::Min { "ZPOPMIN" } else { "ZPOPMAX" }).update_collection(
         key,
@@ -143,7 +143,7 @@ fn pop_members(
             if end == ZsetEnd::Max {
                 members.reverse();
             }
-            let CallReply::Pairs(members) = members_reply(members.into_iter(), true, room)? else {
+            let RedisReply::Pairs(members) = members_reply(members.into_iter(), true, room)? else {
                 unreachable!("members come with their scores")
             };
             set.remove_ranks(ranks);

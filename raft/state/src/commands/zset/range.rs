@@ -7,9 +7,9 @@ use steadfast_codec::types::ReleaseVersion;
 use super::bound::{self, LexBound, RangeBound};
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer, resolve_index_range};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
@@ -21,8 +21,8 @@ pub(crate) const ZRANGE: CommandSpec = CommandSpec {
     summary: "Returns sorted set members in a rank, score or lexicographical range.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Any)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Any)),
 };
 
 pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
@@ -31,8 +31,8 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
     summary: "Stores the result of ZRANGE and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::TWO,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Copy(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Copy(|args| {
         let (destination, source) = (args.next_key()?, args.next_key()?);
         let range = ZrangeArgs::parse(args, ZrangeSyntax::Any)?;
         if range.with_scores {
@@ -49,7 +49,7 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
             }
             let count = copy.len();
             edit.put_content(&destination, KeyContent::Collection(copy.into()), None);
-            Ok(CallReply::from_count(count))
+            Ok(RedisReply::from_count(count))
         }))
     }),
 };
@@ -60,8 +60,8 @@ pub(crate) const ZREVRANGE: CommandSpec = CommandSpec {
     summary: "Returns sorted set members in a rank range, in reverse order.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Ranks)),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Ranks)),
 };
 
 pub(crate) const ZRANGEBYSCORE: CommandSpec = CommandSpec {
@@ -70,15 +70,15 @@ pub(crate) const ZRANGEBYSCORE: CommandSpec = CommandSpec {
     summary: "Returns sorted set members in a score range; ( excludes a score.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: false })),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: false })),
 };
 
 pub(crate) const ZREVRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZREVRANGEBYSCORE",
     synopsis: "key max min [WITHSCORES] [LIMIT offset count]",
     summary: "Like ZRANGEBYSCORE, in reverse order.",
-    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: true })),
+    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: true })),
     ..ZRANGEBYSCORE
 };
 
@@ -88,15 +88,15 @@ pub(crate) const ZRANGEBYLEX: CommandSpec = CommandSpec {
     summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: false })),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: false })),
 };
 
 pub(crate) const ZREVRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZREVRANGEBYLEX",
     synopsis: "key max min [LIMIT offset count]",
     summary: "Like ZRANGEBYLEX, in reverse order.",
-    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: true })),
+    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: true })),
     ..ZRANGEBYLEX
 };
 
@@ -106,14 +106,14 @@ pub(crate) const ZCOUNT: CommandSpec = CommandSpec {
     summary: "Counts the sorted set members in a score range.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| parse_zcount(args, ZrangeSyntax::Scores { reversed: false })),
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| parse_zcount(args, ZrangeSyntax::Scores { reversed: false })),
 };
 
 pub(crate) const ZLEXCOUNT: CommandSpec = CommandSpec {
     name: "ZLEXCOUNT",
     summary: "Counts the members in a lexicographical range.",
-    handler: CommandHandler::Read(|args| parse_zcount(args, ZrangeSyntax::Lex { reversed: false })),
+    handler: CommandParserByKind::Read(|args| parse_zcount(args, ZrangeSyntax::Lex { reversed: false })),
     ..ZCOUNT
 };
 
@@ -123,22 +123,22 @@ pub(crate) const ZREMRANGEBYRANK: CommandSpec = CommandSpec {
     summary: "Removes the members in a rank range and returns the number removed.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Any)),
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_zremrange(args, ZrangeSyntax::Any)),
 };
 
 pub(crate) const ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYSCORE",
     summary: "Removes the members in a score range and returns the number removed.",
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Scores { reversed: false })),
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Write(|args| parse_zremrange(args, ZrangeSyntax::Scores { reversed: false })),
     ..ZCOUNT
 };
 
 pub(crate) const ZREMRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYLEX",
     summary: "Removes the members in a lexicographical range and returns the number removed.",
-    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Lex { reversed: false })),
+    handler: CommandParserByKind::Write(|args| parse_zremrange(args, ZrangeSyntax::Lex { reversed: false })),
     ..ZCOUNT
 };
 
@@ -183,7 +183,7 @@ impl ZrangeArgs {
         let (first, second) = (args.next_bytes()?, args.next_bytes()?);
         let is_any = matches!(form, ZrangeSyntax::Any);
         let (mut limit, mut with_scores, mut reversed) = (None, false, false);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "WITHSCORES" => with_scores = true,
                 "LIMIT" if 1 < args.remaining() => limit = Some((args.next_integer()?, args.next_integer()?)),
@@ -252,9 +252,9 @@ fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<Rea
             return members_reply(members, asked.with_scores, view.reply_budget());
         }
         let mut output = members_reply(members, asked.with_scores, view.reply_budget())?;
-        if let CallReply::Pairs(pairs) = &mut output {
+        if let RedisReply::Pairs(pairs) = &mut output {
             pairs.reverse();
-        } else if let CallReply::List(members) = &mut output {
+        } else if let RedisReply::List(members) = &mut output {
             members.reverse();
         }
         Ok(output)
@@ -266,7 +266,7 @@ fn parse_zcount(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<Rea
     let asked = ZrangeArgs::parse_without_options(args, form)?;
     Ok(Box::new(move |view| {
         let set = view.get_typed::<SortedSet>(&key)?;
-        Ok(CallReply::from_count(set.map_or(0, |set| asked.selected_ranks(set).len())))
+        Ok(RedisReply::from_count(set.map_or(0, |set| asked.selected_ranks(set).len())))
     }))
 }
 
@@ -284,6 +284,6 @@ fn parse_zremrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<
             set.remove_ranks(ranks);
             Ok(count)
         });
-        Ok(CallReply::from_count(removed?))
+        Ok(RedisReply::from_count(removed?))
     }))
 }

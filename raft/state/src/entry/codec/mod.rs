@@ -21,10 +21,10 @@ use steadfast_codec::{
     ValidatedListCodec, layout, limits,
 };
 
-use super::eviction::EvictionDirective;
-use super::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use super::eviction::EvictionLimitsAndReads;
+use super::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
 use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use super::{CommandBatchLogEntry, LogCommand};
+use super::{LogCommand, TimestampedLogCommands};
 
 mod request;
 mod result;
@@ -45,8 +45,8 @@ const COMMANDS: LengthPrefixedListCodec =
     LengthPrefixedListCodec::U16(limits::ENTRY_COMMANDS_MAX, "number of commands");
 const _: () = assert!(limits::ENTRY_COMMANDS_MAX <= u16::MAX as usize);
 
-/// Returns the bytes of `entry`. Panics if it exceeds a limit: callers size entries with [`command_bytes`].
-pub fn encode_entry(entry: &CommandBatchLogEntry) -> Bytes {
+/// Returns the bytes of `entry`. Panics if it exceeds a limit: callers size entries with [`command_encoded_len`].
+pub fn encode_entry(entry: &TimestampedLogCommands) -> Bytes {
     let bytes = entry.encoded_len();
     assert!(bytes <= limits::ENTRY_BYTES_MAX, "an entry of {bytes} bytes");
     assert!(entry.commands.len() <= limits::ENTRY_COMMANDS_MAX, "too many commands in an entry");
@@ -56,18 +56,18 @@ pub fn encode_entry(entry: &CommandBatchLogEntry) -> Bytes {
 }
 
 /// Returns the entry that `bytes` hold. Its keys and values are slices of `bytes`.
-pub fn decode_entry(bytes: &Bytes) -> Result<CommandBatchLogEntry, DecodeError> {
+pub fn decode_entry(bytes: &Bytes) -> Result<TimestampedLogCommands, DecodeError> {
     if limits::ENTRY_BYTES_MAX < bytes.len() {
         return Err(DecodeError::OutOfBounds { what: "entry" });
     }
-    CommandBatchLogEntry::from_bytes(bytes.clone())
+    TimestampedLogCommands::from_bytes(bytes.clone())
 }
 
-pub fn command_bytes(command: &LogCommand) -> usize {
+pub fn command_encoded_len(command: &LogCommand) -> usize {
     command.encoded_len()
 }
 
-impl Encode for CommandBatchLogEntry {
+impl Encode for TimestampedLogCommands {
     fn put(&self, out: &mut impl ByteSink) {
         let version = match &self.eviction {
             None => ENTRY_VERSION,
@@ -82,7 +82,7 @@ impl Encode for CommandBatchLogEntry {
     }
 }
 
-impl Decode for CommandBatchLogEntry {
+impl Decode for TimestampedLogCommands {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let (found, known) = (input.read()?, ENTRY_VERSION_NAMESPACES);
         if !(ENTRY_VERSION..=known).contains(&found) {
@@ -91,7 +91,7 @@ impl Decode for CommandBatchLogEntry {
         let (stamp, expired_max) = input.read()?;
         let eviction = match found {
             ENTRY_VERSION => None,
-            _ => Some(EvictionDirective::get(input, found == ENTRY_VERSION_NAMESPACES)?),
+            _ => Some(EvictionLimitsAndReads::get(input, found == ENTRY_VERSION_NAMESPACES)?),
         };
         Ok(Self { stamp, expired_max, eviction, commands: COMMANDS.get(input)? })
     }
@@ -126,7 +126,7 @@ impl Decode for LogCommand {
 // The meta shard.
 
 /// Nodes in ascending order of their ids, each with a `T`.
-pub(crate) const fn sorted_nodes_format<T>() -> ValidatedListCodec<(NodeId, T)> {
+pub(crate) const fn sorted_node_list_codec<T>() -> ValidatedListCodec<(NodeId, T)> {
     ValidatedListCodec(NODES, |nodes| nodes.is_sorted_by(|(a, _), (b, _)| a < b), "order of nodes")
 }
 
@@ -153,12 +153,12 @@ layout!(enum MetaCommand, "meta command" {
     11 => Libraries(libraries),
     12 => Namespaces(namespaces),
 });
-layout!(struct InitialClusterMap { cluster, nodes: sorted_nodes_format(), shards: SHARD_RECORDS });
-layout!(struct NodeAddresses { peer, http });
+layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });
+layout!(struct PeerAndHttpAddresses { peer, http });
 layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });
 layout!(enum GroupCreationPhase, "phase" { 0 => Creating, 1 => Active });
 
-layout!(enum ClusterMapDecision, "decision" {
+layout!(enum MembershipOperationStep, "decision" {
     1 => Begin { requested_by, history_max, request },
     2 => Place { shard, nodes: NODES },
     3 => RollBack { shard },
@@ -174,4 +174,4 @@ layout!(enum MembershipRequest, "request" {
     6 => Pause,
     7 => Resume,
 });
-layout!(struct PendingMembershipChange { number, is_rolling_back, replicas: REPLICAS });
+layout!(struct PendingShardReplicaChange { number, is_rolling_back, replicas: REPLICAS });

@@ -20,7 +20,7 @@ use steadfast_codec::{
 use crate::entry::call::CALLS;
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use crate::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest,
+    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
 };
 
 const PUT: u8 = 1;
@@ -52,17 +52,20 @@ layout!(enum IncrementTtlPolicy, "life" { 0 => Keep, 1 => OnCreate(ttl), 2 => Re
 
 impl Encode for WriteRequest {
     fn put(&self, out: &mut impl ByteSink) {
-        out.require(|| is_encodable_in_its_mode(self), "shape of a request");
+        out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
         match &self.mode {
-            WriteAtomicityMode::Single => encode_single(self, out),
-            WriteAtomicityMode::Transaction { otherwise, read_bytes_max } => {
-                out.require(|| self.transaction_item_count() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
-                out.require(|| is_in_one_slot(self), "slot of a transaction");
+            SingleTxnOrBatchMode::Single => encode_single(self, out),
+            SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
+                out.assert_encodable(
+                    || self.transaction_item_count() <= limits::TRANSACTION_ITEMS_MAX,
+                    "number of steps",
+                );
+                out.assert_encodable(|| is_in_one_slot(self), "slot of a transaction");
                 (TRANSACTION, read_bytes_max, &self.conditions).put(out);
                 out.put_list16(self.commands.iter());
                 otherwise.put(out);
             }
-            WriteAtomicityMode::Batch(options) => encode_batch(self, options, out),
+            SingleTxnOrBatchMode::Batch(options) => encode_batch(self, options, out),
         }
     }
 }
@@ -81,14 +84,14 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
 fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
     let WriteRequest { conditions, commands, mode } = request;
     match (mode, &commands[..], &conditions[..]) {
-        (WriteAtomicityMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
-        (WriteAtomicityMode::Single, [_], []) => true,
-        (WriteAtomicityMode::Single, [command], [Condition { key, predicate }]) => {
+        (SingleTxnOrBatchMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
+        (SingleTxnOrBatchMode::Single, [_], []) => true,
+        (SingleTxnOrBatchMode::Single, [command], [Condition { key, predicate }]) => {
             command.key() == Some(key) && !matches!(predicate, Predicate::ValueIs(_))
         }
-        (WriteAtomicityMode::Single, ..) => false,
-        (WriteAtomicityMode::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
-        (WriteAtomicityMode::Batch(_), ..) => {
+        (SingleTxnOrBatchMode::Single, ..) => false,
+        (SingleTxnOrBatchMode::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
+        (SingleTxnOrBatchMode::Batch(_), ..) => {
             request.calls().count() == commands.len()
                 && conditions.iter().all(|condition| watched_revisions(condition).is_some())
                 && conditions.iter().filter_map(watched_revisions).is_sorted_by_key(|(_, it)| it.is_none())
@@ -97,7 +100,7 @@ fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
 }
 
 fn encode_single(request: &WriteRequest, out: &mut impl ByteSink) {
-    let predicate = PredicateOrZero(request.conditions.first().map(|it| &it.predicate));
+    let predicate = OptionalPredicateEncoder(request.conditions.first().map(|it| &it.predicate));
     match request.commands.first() {
         Some(KeyCommand::Put { key, value, ttl }) => (PUT, predicate, ttl, key, value).put(out),
         Some(KeyCommand::Delete(key)) => (DELETE, predicate, key).put(out),
@@ -108,9 +111,9 @@ fn encode_single(request: &WriteRequest, out: &mut impl ByteSink) {
     }
 }
 
-struct PredicateOrZero<'a>(Option<&'a Predicate>);
+struct OptionalPredicateEncoder<'a>(Option<&'a Predicate>);
 
-impl Encode for PredicateOrZero<'_> {
+impl Encode for OptionalPredicateEncoder<'_> {
     fn put(&self, out: &mut impl ByteSink) {
         match self.0 {
             Some(predicate) => predicate.put(out),
@@ -203,5 +206,5 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         key,
         predicate: Predicate::Unchanged { revision, since: since.get(index).copied() },
     });
-    Ok(WriteRequest { conditions: conditions.collect(), commands, mode: WriteAtomicityMode::Batch(options) })
+    Ok(WriteRequest { conditions: conditions.collect(), commands, mode: SingleTxnOrBatchMode::Batch(options) })
 }

@@ -16,7 +16,7 @@ use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout, limits}
 
 use crate::entry::increment::{IncrementError, IncrementResult};
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
-use crate::entry::request::WriteAtomicityMode;
+use crate::entry::request::SingleTxnOrBatchMode;
 
 const STORED: u8 = 1;
 const DELETED: u8 = 2;
@@ -45,33 +45,33 @@ layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge,
 /// Appends the result of a request of this mode, after which the shard had this revision and time.
 pub fn encode_write_result(
     result: &WriteResult,
-    mode: &WriteAtomicityMode,
+    mode: &SingleTxnOrBatchMode,
     (revision, now): (Revision, LogTime),
     out: &mut impl ByteSink,
 ) {
     let left_ms = |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(now.0).max(1));
     match (mode, result) {
-        (WriteAtomicityMode::Batch(_), WriteResult::Executed { results, .. }) => {
+        (SingleTxnOrBatchMode::Batch(_), WriteResult::Executed { results, .. }) => {
             (OUTPUTS, true).put(out);
             out.put_len32(results.len());
-            result.outputs().for_each(|output| output.put(out));
+            result.call_replies().for_each(|output| output.put(out));
         }
-        (WriteAtomicityMode::Batch(_), _) => (OUTPUTS, false).put(out),
+        (SingleTxnOrBatchMode::Batch(_), _) => (OUTPUTS, false).put(out),
         (_, WriteResult::ConditionFailed { current }) => (CONDITION_FAILED, current).put(out),
-        (WriteAtomicityMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
+        (SingleTxnOrBatchMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
             (NOT_INCREMENTED, why).put(out);
         }
         (_, WriteResult::Aborted { succeeded, index, reason }) => {
             (ABORTED, succeeded, index, reason).put(out);
         }
         (_, WriteResult::Executed { succeeded, changed, results }) => match (mode, &results[..]) {
-            (WriteAtomicityMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
+            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
                 (STORED, created, revision, left_ms(*deadline)).put(out);
             }
-            (WriteAtomicityMode::Single, [KeyCommandResult::Deleted { existed }]) => {
+            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Deleted { existed }]) => {
                 (DELETED, existed, revision).put(out);
             }
-            (WriteAtomicityMode::Single, [KeyCommandResult::Incremented(it)]) => {
+            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Incremented(it)]) => {
                 (INCREMENTED, it.value, it.created, revision, left_ms(it.deadline)).put(out);
             }
             _transaction => {

@@ -24,7 +24,7 @@ use bytes::BytesMut;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, NODE_OR_ZERO, layout};
 
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
-use crate::entry::codec::{SHARD_RECORDS, sorted_nodes_format};
+use crate::entry::codec::{SHARD_RECORDS, sorted_node_list_codec};
 
 const JOINING: u8 = 0;
 const ACTIVE: u8 = 1;
@@ -54,7 +54,7 @@ impl ClusterMap {
     /// Decodes what [`ClusterMap::put`] appended in a stream of this version, which is at least 2.
     pub(crate) fn get(input: &mut &[u8], content: u8) -> Result<Self, DecodeError> {
         let (version, cluster) = input.read()?;
-        let nodes = sorted_nodes_format().get(input)?.into_iter().map(|(node, (counter, addresses))| {
+        let nodes = sorted_node_list_codec().get(input)?.into_iter().map(|(node, (counter, addresses))| {
             (node, NodeRecord { addresses, zone: String::new(), counter, phase: NodePhase::Active })
         });
         let nodes: BTreeMap<_, _> = nodes.collect();

@@ -6,20 +6,22 @@
 use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReplicaId, ShardId};
 
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
-use crate::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use crate::entry::membership::{
+    MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange,
+};
 use crate::entry::meta::GroupCreationPhase;
 
 impl ClusterMap {
     /// Whether a decision is valid and would change anything.
-    pub(super) fn is_valid_decision(&self, decision: &ClusterMapDecision) -> bool {
+    pub(super) fn is_valid_decision(&self, decision: &MembershipOperationStep) -> bool {
         match decision {
-            ClusterMapDecision::Begin { request, .. } => self.is_valid_request(request),
-            ClusterMapDecision::Place { shard, nodes } => self.is_valid_placement(*shard, nodes),
-            ClusterMapDecision::RollBack { shard } => {
+            MembershipOperationStep::Begin { request, .. } => self.is_valid_request(request),
+            MembershipOperationStep::Place { shard, nodes } => self.is_valid_placement(*shard, nodes),
+            MembershipOperationStep::RollBack { shard } => {
                 self.changes.get(shard).is_some_and(|change| !change.is_rolling_back)
             }
-            ClusterMapDecision::RemoveNode { node } => self.can_remove_node(*node),
-            ClusterMapDecision::End { operation, .. } => {
+            MembershipOperationStep::RemoveNode { node } => self.can_remove_node(*node),
+            MembershipOperationStep::End { operation, .. } => {
                 self.operations.get(operation).is_some_and(|it| it.ended.is_none())
             }
         }
@@ -75,10 +77,10 @@ impl ClusterMap {
     }
 
     /// Applies a decision that [`ClusterMap::is_valid_decision`] accepted.
-    pub(super) fn apply_decision(&mut self, decision: &ClusterMapDecision, now: LogTime) {
+    pub(super) fn apply_decision(&mut self, decision: &MembershipOperationStep, now: LogTime) {
         match decision {
-            ClusterMapDecision::Begin { request, requested_by, history_max } => {
-                let node = self.begin_operation(request);
+            MembershipOperationStep::Begin { request, requested_by, history_max } => {
+                let node = self.apply_membership_request(request);
                 let is_done = matches!(
                     request,
                     MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume
@@ -94,14 +96,14 @@ impl ClusterMap {
                 self.operations.insert(MembershipOperationId(self.version.0), record);
                 self.prune_operations((*history_max).into());
             }
-            ClusterMapDecision::Place { shard, nodes } => self.place_replicas(*shard, nodes),
-            ClusterMapDecision::RollBack { shard } => {
+            MembershipOperationStep::Place { shard, nodes } => self.place_replicas(*shard, nodes),
+            MembershipOperationStep::RollBack { shard } => {
                 if let Some(change) = self.changes.get_mut(shard) {
                     change.is_rolling_back = true;
                 }
             }
-            ClusterMapDecision::RemoveNode { node } => self.remove_node(*node),
-            ClusterMapDecision::End { operation, failed } => {
+            MembershipOperationStep::RemoveNode { node } => self.remove_node(*node),
+            MembershipOperationStep::End { operation, failed } => {
                 if let Some(operation) = self.operations.get_mut(operation) {
                     operation.ended = Some((now, failed.clone()));
                 }
@@ -110,7 +112,7 @@ impl ClusterMap {
     }
 
     /// Starts a requested operation, and returns the node that it concerns.
-    fn begin_operation(&mut self, request: &MembershipRequest) -> Option<NodeId> {
+    fn apply_membership_request(&mut self, request: &MembershipRequest) -> Option<NodeId> {
         match request {
             MembershipRequest::Add { addresses, zone } => Some(self.add_joining_node(addresses, zone)),
             MembershipRequest::Replace { node, addresses, zone } => {
@@ -142,7 +144,7 @@ impl ClusterMap {
     }
 
     /// Gives a new node its id.
-    fn add_joining_node(&mut self, addresses: &NodeAddresses, zone: &str) -> NodeId {
+    fn add_joining_node(&mut self, addresses: &PeerAndHttpAddresses, zone: &str) -> NodeId {
         self.last_node.0 += 1;
         let record =
             NodeRecord { addresses: addresses.clone(), zone: zone.to_owned(), counter: 1, phase: NodePhase::Joining };
@@ -172,7 +174,7 @@ impl ClusterMap {
             return;
         }
         let number = self.version.0;
-        self.changes.insert(shard, PendingMembershipChange { number, replicas, is_rolling_back: false });
+        self.changes.insert(shard, PendingShardReplicaChange { number, replicas, is_rolling_back: false });
     }
 
     pub(super) fn end_membership_change(&mut self, shard: ShardId, made: bool) {

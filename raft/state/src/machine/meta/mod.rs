@@ -34,7 +34,7 @@ use steadfast_codec::types::{
 use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
-use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingMembershipChange};
+use crate::entry::membership::{MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use crate::entry::namespace::NamespaceTable;
 
@@ -49,7 +49,7 @@ pub struct ClusterMap {
     /// The highest id that a node was given.
     last_node: NodeId,
     shards: BTreeMap<ShardId, ShardRecord>,
-    changes: BTreeMap<ShardId, PendingMembershipChange>,
+    changes: BTreeMap<ShardId, PendingShardReplicaChange>,
     paused: bool,
     operations: BTreeMap<MembershipOperationId, MembershipOperationRecord>,
     /// The minimum release that all nodes run.
@@ -62,7 +62,7 @@ pub struct ClusterMap {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    pub addresses: NodeAddresses,
+    pub addresses: PeerAndHttpAddresses,
     /// The zone it is in. Empty: none.
     pub zone: String,
     /// The highest counter that a replica there was given.
@@ -147,7 +147,7 @@ impl ClusterMap {
         &self.shards
     }
 
-    pub fn pending_changes(&self) -> &BTreeMap<ShardId, PendingMembershipChange> {
+    pub fn pending_changes(&self) -> &BTreeMap<ShardId, PendingShardReplicaChange> {
         &self.changes
     }
 
@@ -161,7 +161,7 @@ impl ClusterMap {
 
     /// Returns the replicas of `shard` in the map: current ones (staying or leaving), then incoming ones.
     /// In the meta shard every node that has joined has one.
-    pub fn replicas(&self, shard: ShardId) -> Vec<ReplicaId> {
+    pub fn current_and_pending_replicas(&self, shard: ShardId) -> Vec<ReplicaId> {
         let old = self.shards.get(&shard).map(|record| &record.replicas[..]).unwrap_or_default();
         let new = self.changes.get(&shard).map(|change| &change.replicas[..]).unwrap_or_default();
         let mut replicas = old.to_vec();
@@ -246,7 +246,7 @@ impl ClusterMap {
 
     fn bootstrap(&mut self, first: &InitialClusterMap) {
         self.cluster = first.cluster;
-        let record = |addresses: &NodeAddresses| NodeRecord {
+        let record = |addresses: &PeerAndHttpAddresses| NodeRecord {
             addresses: addresses.clone(),
             zone: String::new(),
             counter: 1,

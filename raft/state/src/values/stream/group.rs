@@ -40,7 +40,7 @@ impl ConsumerGroup {
     const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
     fn decode(mut value: &[u8]) -> Self {
-        let (number, last_delivered) = (value.get_u64(), StreamEntryId::from_prefix(value));
+        let (number, last_delivered) = (value.get_u64(), StreamEntryId::decode_leading_bytes(value));
         value.advance(ID_BYTES);
         let entries_read = Some(value.get_u64()).filter(|entries_read| *entries_read != Self::ENTRIES_READ_UNKNOWN);
         Self { number, last_delivered, entries_read }
@@ -60,7 +60,7 @@ impl PendingEntry {
 }
 
 /// Returns the prefix of a record that is keyed by name.
-fn name_prefix(kind: u8, of: &[u8], name: &[u8]) -> Vec<u8> {
+fn encode_named_record_key(kind: u8, of: &[u8], name: &[u8]) -> Vec<u8> {
     let mut place = [&[kind], of].concat();
     put_length_prefixed(&mut place, name);
     place
@@ -81,7 +81,7 @@ fn split_named_record(record: SequenceItemRef<'_>, at: usize) -> (SequenceItemRe
 
 impl Stream {
     pub(crate) fn group(&self, name: &[u8]) -> Option<ConsumerGroup> {
-        let place = name_prefix(GROUP, &[], name);
+        let place = encode_named_record_key(GROUP, &[], name);
         self.0.search(&place).1.map(|record| ConsumerGroup::decode(&record.bytes()[place.len()..]))
     }
 
@@ -101,13 +101,13 @@ impl Stream {
         last_delivered: StreamEntryId,
         entries_read: Option<u64>,
     ) -> ConsumerGroup {
-        let group = ConsumerGroup { number: self.allocate_number(), last_delivered, entries_read };
+        let group = ConsumerGroup { number: self.allocate_group_or_consumer_id(), last_delivered, entries_read };
         self.set_group(name, group);
         group
     }
 
     pub(crate) fn set_group(&mut self, name: &[u8], group: ConsumerGroup) {
-        let mut record = name_prefix(GROUP, &[], name);
+        let mut record = encode_named_record_key(GROUP, &[], name);
         let place = record.len();
         record.put_u64(group.number);
         record.put_slice(&group.last_delivered.to_bytes());
@@ -123,11 +123,11 @@ impl Stream {
         }
         self.0.remove(self.prefix_range(&number_prefix(PENDING, group.number)));
         self.0.remove(self.prefix_range(&number_prefix(CONSUMER, group.number)));
-        self.0.remove(self.prefix_range(&name_prefix(GROUP, &[], name)));
+        self.0.remove(self.prefix_range(&encode_named_record_key(GROUP, &[], name)));
     }
 
     pub(crate) fn consumer(&self, group: ConsumerGroup, name: &[u8]) -> Option<StreamConsumer> {
-        let place = name_prefix(CONSUMER, &group.number.to_be_bytes(), name);
+        let place = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), name);
         self.0.search(&place).1.map(|record| StreamConsumer::decode(&record.bytes()[place.len()..]))
     }
 
@@ -143,8 +143,8 @@ impl Stream {
     /// Records a consumer's activity, and creates it if it is new.
     pub(crate) fn touch_consumer(&mut self, group: ConsumerGroup, name: &[u8], seen_at: LogTime) -> StreamConsumer {
         let known = self.consumer(group, name).map(|it| it.number);
-        let number = known.unwrap_or_else(|| self.allocate_number());
-        let mut record = name_prefix(CONSUMER, &group.number.to_be_bytes(), name);
+        let number = known.unwrap_or_else(|| self.allocate_group_or_consumer_id());
+        let mut record = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), name);
         let place = record.len();
         record.put_u64(number);
         record.put_u64(seen_at.0);
@@ -167,7 +167,7 @@ impl Stream {
         for id in &ids {
             self.0.remove(self.prefix_range(&[&number_prefix(PENDING, group.number), &id.to_bytes()[..]].concat()));
         }
-        self.0.remove(self.prefix_range(&name_prefix(CONSUMER, &group.number.to_be_bytes(), name)));
+        self.0.remove(self.prefix_range(&encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), name)));
         Ok(ids.len())
     }
 
@@ -187,7 +187,7 @@ impl Stream {
     ) -> impl ExactSizeIterator<Item = (StreamEntryId, PendingEntry)> {
         self.0.range(places).map(|record| {
             let bytes = &record.bytes()[9..];
-            (StreamEntryId::from_prefix(bytes), PendingEntry::decode(&bytes[ID_BYTES..]))
+            (StreamEntryId::decode_leading_bytes(bytes), PendingEntry::decode(&bytes[ID_BYTES..]))
         })
     }
 
@@ -201,7 +201,7 @@ impl Stream {
     }
 
     pub(crate) fn consumer_pending_ids(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = StreamEntryId> {
-        self.0.range(places).map(|record| StreamEntryId::from_prefix(&record.bytes()[9..]))
+        self.0.range(places).map(|record| StreamEntryId::decode_leading_bytes(&record.bytes()[9..]))
     }
 
     /// Assigns an entry to a consumer, replacing any previous owner.
@@ -237,7 +237,7 @@ impl Stream {
         self.0.upsert_sorted(record, name.end);
     }
 
-    fn allocate_number(&mut self) -> u64 {
+    fn allocate_group_or_consumer_id(&mut self) -> u64 {
         let head = self.metadata();
         let last_number = head.last_number.saturating_add(1);
         self.set_metadata(&StreamMetadata { last_number, ..head });

@@ -34,7 +34,7 @@ use steadfast_codec::limits;
 use super::map::{length_prefixed_range, put_length_prefixed};
 use super::sequence::{ItemSequence, SequenceItemRef};
 use crate::context::ReplyBudget;
-use crate::entry::call::CallReply;
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::values::stream::id::{ID_BYTES, StreamEntryId};
 
@@ -78,8 +78,10 @@ impl StreamMetadata {
     }
 
     pub(crate) fn decode(record: &[u8]) -> Self {
-        let (last_id, max_deleted_id) =
-            (StreamEntryId::from_prefix(&record[1..]), StreamEntryId::from_prefix(&record[1 + ID_BYTES..]));
+        let (last_id, max_deleted_id) = (
+            StreamEntryId::decode_leading_bytes(&record[1..]),
+            StreamEntryId::decode_leading_bytes(&record[1 + ID_BYTES..]),
+        );
         let mut numbers = &record[1 + 2 * ID_BYTES..];
         Self { last_id, max_deleted_id, entries_added: numbers.get_u64(), last_number: numbers.get_u64() }
     }
@@ -87,7 +89,7 @@ impl StreamMetadata {
 
 impl<'a> StreamEntry<'a> {
     fn from_record(record: SequenceItemRef<'a>) -> Self {
-        Self { id: StreamEntryId::from_prefix(&record.bytes()[1..]), record }
+        Self { id: StreamEntryId::decode_leading_bytes(&record.bytes()[1..]), record }
     }
 
     /// Returns its fields and values, alternating.
@@ -100,9 +102,9 @@ impl<'a> StreamEntry<'a> {
         })
     }
 
-    pub(crate) fn to_reply(self) -> CallReply {
-        let fields = self.fields().map(|it| CallReply::Bytes(it.to_bytes())).collect();
-        CallReply::List(vec![self.id.to_reply(), CallReply::List(fields)])
+    pub(crate) fn to_reply(self) -> RedisReply {
+        let fields = self.fields().map(|it| RedisReply::Bytes(it.to_bytes())).collect();
+        RedisReply::List(vec![self.id.to_reply(), RedisReply::List(fields)])
     }
 }
 
@@ -116,7 +118,7 @@ impl Stream {
     }
 
     /// Appends a record. Returns whether it is valid and in order.
-    pub(crate) fn load_record(&mut self, record: &[u8]) -> bool {
+    pub(crate) fn append_record_if_valid(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
         let ascends = last.map_or(record.first() == Some(&METADATA), |last| last.bytes() < record);
         let is_right = ascends && is_valid_record(record);
@@ -135,14 +137,14 @@ impl Stream {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entry_range().len()
+        self.all_entry_positions().len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(crate) fn entry_range(&self) -> Range<usize> {
+    pub(crate) fn all_entry_positions(&self) -> Range<usize> {
         self.0.search(&[ENTRY]).0..self.0.len()
     }
 
@@ -167,15 +169,15 @@ impl Stream {
     }
 
     pub(crate) fn first_entry(&self) -> Option<StreamEntry<'_>> {
-        self.entries(self.entry_range()).next()
+        self.entries(self.all_entry_positions()).next()
     }
 
     pub(crate) fn entries_reply<'a>(
         entries: impl Iterator<Item = StreamEntry<'a>>,
         room: &mut ReplyBudget,
-    ) -> Result<CallReply, Failure> {
+    ) -> Result<RedisReply, Failure> {
         let entries = entries.map(|it| room.charge_reply(it.to_reply(), TOO_LARGE_HINT));
-        Ok(CallReply::List(entries.collect::<Result<_, _>>()?))
+        Ok(RedisReply::List(entries.collect::<Result<_, _>>()?))
     }
 
     pub(crate) fn set_id_counters(
@@ -188,7 +190,7 @@ impl Stream {
         self.set_metadata(&head);
     }
 
-    /// Appends an entry. It must [fit](entry_fits).
+    /// Appends an entry. It must [fit](entry_fits_value_size_limit).
     pub(crate) fn append_entry(&mut self, id: StreamEntryId, fields: &[Bytes]) {
         let head = self.metadata();
         self.set_metadata(&StreamMetadata { last_id: id, entries_added: head.entries_added.saturating_add(1), ..head });
@@ -217,7 +219,7 @@ impl Stream {
 }
 
 /// Whether an entry with these fields and values is within the size limit.
-pub(crate) fn entry_fits(fields: &[Bytes]) -> bool {
+pub(crate) fn entry_fits_value_size_limit(fields: &[Bytes]) -> bool {
     1 + ID_BYTES + fields.iter().map(|it| 4 + it.len()).sum::<usize>() <= limits::VALUE_BYTES_MAX
 }
 

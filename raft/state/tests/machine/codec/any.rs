@@ -92,8 +92,8 @@ pub(super) fn any_text() -> impl Strategy<Value = String> {
     "[a-z0-9.:/-]{0,20}"
 }
 
-pub(super) fn any_addresses() -> impl Strategy<Value = NodeAddresses> {
-    (any_text(), any_text()).prop_map(|(peer, http)| NodeAddresses { peer, http })
+pub(super) fn any_addresses() -> impl Strategy<Value = PeerAndHttpAddresses> {
+    (any_text(), any_text()).prop_map(|(peer, http)| PeerAndHttpAddresses { peer, http })
 }
 
 pub(super) fn any_shard_record() -> impl Strategy<Value = ShardRecord> {
@@ -122,18 +122,18 @@ pub(crate) fn any_meta_command() -> impl Strategy<Value = MetaCommand> {
     ]
 }
 
-pub(super) fn any_decision() -> impl Strategy<Value = ClusterMapDecision> {
+pub(super) fn any_decision() -> impl Strategy<Value = MembershipOperationStep> {
     let node = || (0..5_u32).prop_map(NodeId);
     let shard = || (0..3_u32).prop_map(ShardId);
     prop_oneof![
         (any_membership_request(), any_text(), any::<u16>()).prop_map(|(request, requested_by, history_max)| {
-            ClusterMapDecision::Begin { request, requested_by, history_max }
+            MembershipOperationStep::Begin { request, requested_by, history_max }
         }),
-        (shard(), vec(node(), 0..4)).prop_map(|(shard, nodes)| ClusterMapDecision::Place { shard, nodes }),
-        shard().prop_map(|shard| ClusterMapDecision::RollBack { shard }),
-        node().prop_map(|node| ClusterMapDecision::RemoveNode { node }),
+        (shard(), vec(node(), 0..4)).prop_map(|(shard, nodes)| MembershipOperationStep::Place { shard, nodes }),
+        shard().prop_map(|shard| MembershipOperationStep::RollBack { shard }),
+        node().prop_map(|node| MembershipOperationStep::RemoveNode { node }),
         (0..9_u64, proptest::option::of(any_text())).prop_map(|(operation, failed)| {
-            ClusterMapDecision::End { operation: MembershipOperationId(operation), failed }
+            MembershipOperationStep::End { operation: MembershipOperationId(operation), failed }
         }),
     ]
 }
@@ -241,9 +241,9 @@ fn any_policy() -> impl Strategy<Value = EvictionPolicy> {
     proptest::sample::select(EvictionPolicy::ALL.to_vec())
 }
 
-pub(super) fn any_entry() -> impl Strategy<Value = CommandBatchLogEntry> {
+pub(super) fn any_entry() -> impl Strategy<Value = TimestampedLogCommands> {
     let eviction = (any_policy(), any::<u64>(), any::<u32>(), vec(any::<u32>(), 0..4), vec(any::<(u8, u32)>(), 0..3));
-    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| EvictionDirective {
+    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| EvictionLimitsAndReads {
         policy,
         bytes_max,
         keys_max,
@@ -252,7 +252,7 @@ pub(super) fn any_entry() -> impl Strategy<Value = CommandBatchLogEntry> {
     });
     let eviction = proptest::option::of(eviction);
     (any::<u64>(), any::<u32>(), eviction, vec(any_command(), 0..6)).prop_map(
-        |(stamp, expired_max, eviction, commands)| CommandBatchLogEntry {
+        |(stamp, expired_max, eviction, commands)| TimestampedLogCommands {
             stamp: LogTime(stamp),
             expired_max,
             eviction,
@@ -262,7 +262,7 @@ pub(super) fn any_entry() -> impl Strategy<Value = CommandBatchLogEntry> {
 }
 
 /// Any result of a single command or a transaction, with its mode.
-pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, WriteAtomicityMode)> {
+pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, SingleTxnOrBatchMode)> {
     let deadline = || proptest::option::of((NOW.0 + 1..=u64::MAX).prop_map(LogTime));
     let ran = prop_oneof![
         (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyCommandResult::Stored { created, deadline }),
@@ -287,5 +287,5 @@ pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, WriteAto
             }
         ),
     ];
-    prop_oneof![(single, Just(WriteAtomicityMode::Single)), (transacted, Just(transaction_mode()))]
+    prop_oneof![(single, Just(SingleTxnOrBatchMode::Single)), (transacted, Just(transaction_mode()))]
 }

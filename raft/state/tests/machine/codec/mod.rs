@@ -11,15 +11,15 @@ use steadfast_codec::types::{
 };
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::entry::codec::*;
-use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
-use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::reply::{
-    AbortReason, CommandReply, CommandResult, KeyCommandResult, VersionedValue, WriteResult,
+    AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult,
 };
-use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest};
-use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 
 use self::any::{any_entry, any_write_result};
 
@@ -53,12 +53,12 @@ fn encode_command(command: &LogCommand) -> Bytes {
 fn assert_command_bytes(command: &LogCommand, golden: &str) {
     assert_eq!(encode_command(command), unhex(golden));
     assert_eq!(LogCommand::get(&mut unhex(golden)).as_ref(), Ok(command));
-    assert_eq!(command_bytes(command), unhex(golden).len());
+    assert_eq!(command_encoded_len(command), unhex(golden).len());
 }
 
 const NOW: LogTime = LogTime(9);
 
-fn encode_result(result: &WriteResult, mode: &WriteAtomicityMode) -> Bytes {
+fn encode_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> Bytes {
     let mut out = BytesMut::new();
     encode_write_result(result, mode, (Revision(7), NOW), &mut out);
     out.freeze()
@@ -66,7 +66,7 @@ fn encode_result(result: &WriteResult, mode: &WriteAtomicityMode) -> Bytes {
 
 /// Checks that a result survives the wire, whole or not at all.
 #[track_caller]
-pub(crate) fn check_round_trip(result: &WriteResult, mode: &WriteAtomicityMode) {
+pub(crate) fn check_round_trip(result: &WriteResult, mode: &SingleTxnOrBatchMode) {
     let mut bytes = encode_result(result, mode);
     assert!((0..bytes.len()).all(|len| decode_write_result(&mut bytes.slice(..len), NOW).is_err()));
     assert_eq!(decode_write_result(&mut bytes, NOW).as_ref(), Ok(result));
@@ -74,18 +74,18 @@ pub(crate) fn check_round_trip(result: &WriteResult, mode: &WriteAtomicityMode) 
 }
 
 /// Returns a reply as 0.1 and 0.2 encoded it. It never leaves a node so, but the digests of their logs are over it.
-pub(crate) fn encode_legacy_reply(reply: &CommandReply, mode: &WriteAtomicityMode) -> Bytes {
+pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBatchMode) -> Bytes {
     let result = match &reply.result {
-        CommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
-        CommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
-        CommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
-        CommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
-        CommandResult::Write(result) => match (mode, result.results()) {
-            (WriteAtomicityMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
+        LogCommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
+        LogCommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
+        LogCommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
+        LogCommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
+        LogCommandResult::Write(result) => match (mode, result.results()) {
+            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
                 (1_u8, created, deadline).to_bytes()
             }
-            (WriteAtomicityMode::Single, [KeyCommandResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
-            (WriteAtomicityMode::Single, [KeyCommandResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
+            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
+            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
             // As on the wire, but for the tag.
             _ => {
                 let mut bytes = encode_result(result, mode).to_vec();
@@ -97,8 +97,8 @@ pub(crate) fn encode_legacy_reply(reply: &CommandReply, mode: &WriteAtomicityMod
     [result, (reply.applied, reply.log_time).to_bytes()].concat().into()
 }
 
-fn transaction_mode() -> WriteAtomicityMode {
-    WriteAtomicityMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
+fn transaction_mode() -> SingleTxnOrBatchMode {
+    SingleTxnOrBatchMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
 }
 
 fn put_command(ttl: Option<u64>, predicate: Option<Predicate>) -> LogCommand {
@@ -140,7 +140,7 @@ fn conditions_v1_match_golden_bytes() {
 
 #[test]
 fn meta_commands_v1_match_golden_bytes() {
-    let addresses = |peer: &str, http: &str| NodeAddresses { peer: peer.to_owned(), http: http.to_owned() };
+    let addresses = |peer: &str, http: &str| PeerAndHttpAddresses { peer: peer.to_owned(), http: http.to_owned() };
     let group = GroupId::first_attempt(ShardId(1));
     let record = ShardRecord {
         group,
@@ -178,23 +178,23 @@ fn membership_v1_matches_golden_bytes() {
     let changed = MetaCommand::MembershipChanged { shard: ShardId(3), number: 9, completed: true };
     check(changed, "04 06 00000003 0000000000000009 01");
 
-    let decide = |decision: ClusterMapDecision, hex: &str| {
+    let decide = |decision: MembershipOperationStep, hex: &str| {
         let command = MetaCommand::Decide { at: SlotMapEpoch(5), decision: Box::new(decision) };
         check(command, &format!("04 07 0000000000000005 {hex}"));
     };
     let nodes = vec![NodeId(2), NodeId(1)];
-    decide(ClusterMapDecision::Place { shard: ShardId(3), nodes }, "02 00000003 0002 00000002 00000001");
-    decide(ClusterMapDecision::RollBack { shard: ShardId(3) }, "03 00000003");
-    decide(ClusterMapDecision::RemoveNode { node: NodeId(2) }, "04 00000002");
-    let end = |failed| ClusterMapDecision::End { operation: MembershipOperationId(7), failed };
+    decide(MembershipOperationStep::Place { shard: ShardId(3), nodes }, "02 00000003 0002 00000002 00000001");
+    decide(MembershipOperationStep::RollBack { shard: ShardId(3) }, "03 00000003");
+    decide(MembershipOperationStep::RemoveNode { node: NodeId(2) }, "04 00000002");
+    let end = |failed| MembershipOperationStep::End { operation: MembershipOperationId(7), failed };
     decide(end(None), "05 0000000000000007 00");
     decide(end(Some("no".into())), "05 0000000000000007 01 0002 6e6f");
 
     let begin = |request: MembershipRequest, hex: &str| {
-        let decision = ClusterMapDecision::Begin { request, requested_by: "me".into(), history_max: 4 };
+        let decision = MembershipOperationStep::Begin { request, requested_by: "me".into(), history_max: 4 };
         decide(decision, &format!("01 0002 6d65 0004 {hex}"));
     };
-    let addresses = || NodeAddresses { peer: "a".into(), http: "b".into() };
+    let addresses = || PeerAndHttpAddresses { peer: "a".into(), http: "b".into() };
     let (node, zone) = (NodeId(2), || "z".to_owned());
     begin(MembershipRequest::Add { addresses: addresses(), zone: zone() }, "01 0001 61 0001 62 0001 7a");
     let replace = MembershipRequest::Replace { node, addresses: addresses(), zone: zone() };
@@ -265,7 +265,8 @@ fn transaction_v1_matches_golden_bytes() {
 #[test]
 fn entry_v1_matches_golden_bytes() {
     let commands = vec![put_command(None, None), delete_command(None)];
-    let entry = CommandBatchLogEntry { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
+    let entry =
+        TimestampedLogCommands { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
     let golden = unhex(
         "01 0000018bcfe56800 00000100 0002
          01 00 00 0001 6b 00000002 7677
@@ -274,7 +275,7 @@ fn entry_v1_matches_golden_bytes() {
     assert_eq!(encode_entry(&entry), golden);
     assert_eq!(decode_entry(&golden), Ok(entry));
 
-    let tick = CommandBatchLogEntry { stamp: LogTime(1), expired_max: 2, eviction: None, commands: vec![] };
+    let tick = TimestampedLogCommands { stamp: LogTime(1), expired_max: 2, eviction: None, commands: vec![] };
     let golden = unhex("01 0000000000000001 00000002 0000");
     assert_eq!(golden.len(), ENTRY_HEADER_BYTES);
     assert_eq!(encode_entry(&tick), golden);
@@ -283,7 +284,7 @@ fn entry_v1_matches_golden_bytes() {
 
 #[test]
 fn entry_v2_matches_golden_bytes() {
-    let eviction = EvictionDirective {
+    let eviction = EvictionLimitsAndReads {
         policy: EvictionPolicy::VolatileLfu,
         bytes_max: 9,
         keys_max: 7,
@@ -292,7 +293,7 @@ fn entry_v2_matches_golden_bytes() {
     };
     let commands = vec![delete_command(None)];
     let eviction = Some(eviction);
-    let entry = CommandBatchLogEntry { stamp: LogTime(1), expired_max: 2, eviction, commands };
+    let entry = TimestampedLogCommands { stamp: LogTime(1), expired_max: 2, eviction, commands };
     let golden = unhex(
         "02 0000000000000001 00000002
          02 0000000000000009 00000007 0002 00000001 000000ff
@@ -314,12 +315,12 @@ fn entry_v3_matches_golden_bytes() {
 
 #[test]
 fn replies_v1_match_golden_bytes() {
-    let check = |mode: &WriteAtomicityMode, result, golden: &str| {
-        let reply = CommandReply { result, applied: Revision(7), log_time: NOW };
+    let check = |mode: &SingleTxnOrBatchMode, result, golden: &str| {
+        let reply = LogCommandReply { result, applied: Revision(7), log_time: NOW };
         let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
         assert_eq!(encode_legacy_reply(&reply, mode), golden);
     };
-    let single = |result, golden| check(&WriteAtomicityMode::Single, CommandResult::Write(result), golden);
+    let single = |result, golden| check(&SingleTxnOrBatchMode::Single, LogCommandResult::Write(result), golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(3));
     ran(KeyCommandResult::Stored { created: true, deadline: None }, "01 01 00");
@@ -328,10 +329,10 @@ fn replies_v1_match_golden_bytes() {
     ran(KeyCommandResult::Deleted { existed: false }, "02 00");
     single(WriteResult::ConditionFailed { current: None }, "03 00");
     single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
-    let other = |result, golden| check(&WriteAtomicityMode::Single, result, golden);
-    other(CommandResult::WrongShard { epoch: SlotMapEpoch(5) }, "04 0000000000000005");
-    other(CommandResult::Owned { epoch: SlotMapEpoch(6) }, "05 0000000000000006");
-    other(CommandResult::Meta { version: SlotMapEpoch(6), changed: true }, "06 0000000000000006 01");
+    let other = |result, golden| check(&SingleTxnOrBatchMode::Single, result, golden);
+    other(LogCommandResult::WrongShard { epoch: SlotMapEpoch(5) }, "04 0000000000000005");
+    other(LogCommandResult::Owned { epoch: SlotMapEpoch(6) }, "05 0000000000000006");
+    other(LogCommandResult::Meta { version: SlotMapEpoch(6), changed: true }, "06 0000000000000006 01");
     let sum = KeyCommandResult::Incremented(IncrementResult { value: -2, created: true, deadline });
     ran(sum.clone(), "07 fffffffffffffffe 01 01 0000000000000003");
     single(failed_increment_result(IncrementError::NotANumber), "08 01");
@@ -345,7 +346,7 @@ fn replies_v1_match_golden_bytes() {
         KeyCommandResult::Deleted { existed: true },
         sum,
     ];
-    let transacted = |result, golden| check(&transaction_mode(), CommandResult::Write(result), golden);
+    let transacted = |result, golden| check(&transaction_mode(), LogCommandResult::Write(result), golden);
     transacted(
         WriteResult::Executed { succeeded: true, changed: true, results: results.into() },
         "09 01 01 0005
@@ -364,11 +365,11 @@ fn failed_increment_result(error: IncrementError) -> WriteResult {
 /// Released nodes send and expect these bytes.
 #[test]
 fn forwarded_result_encoding_is_stable() {
-    let check = |mode: &WriteAtomicityMode, result, golden: &str| {
+    let check = |mode: &SingleTxnOrBatchMode, result, golden: &str| {
         assert_eq!(encode_result(&result, mode), unhex(golden));
         check_round_trip(&result, mode);
     };
-    let single = |result, golden| check(&WriteAtomicityMode::Single, result, golden);
+    let single = |result, golden| check(&SingleTxnOrBatchMode::Single, result, golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(NOW.0 + 3));
     ran(KeyCommandResult::Stored { created: true, deadline: None }, "01 01 0000000000000007 00");
@@ -383,7 +384,7 @@ fn forwarded_result_encoding_is_stable() {
     let deleted = WriteResult::executed([KeyCommandResult::Deleted { existed: false }]);
     check(&transaction_mode(), deleted, "06 01 00 0001 03 00");
     check(&transaction_mode(), failed_increment_result(IncrementError::NotANumber), "07 01 0000 01 01");
-    let batch = WriteAtomicityMode::Batch(Default::default());
+    let batch = SingleTxnOrBatchMode::Batch(Default::default());
     check(&batch, WriteResult::ConditionFailed { current: None }, "08 00");
     check(&batch, WriteResult::executed([]), "08 01 00000000");
 }
@@ -465,7 +466,7 @@ fn log_entry_decoding_detects_every_truncation() {
     let ttl = Some(1);
     let own = LogCommand::OwnSlots { slots: slot_ranges(&[(1, 2)]), epoch: SlotMapEpoch(1) };
     let commands = vec![put_command(ttl, Some(Predicate::RevisionIs(Revision(1)))), own];
-    let bytes = encode_entry(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
+    let bytes = encode_entry(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
     for len in 0..bytes.len() {
         assert_eq!(decode_entry(&bytes.slice(..len)), Err(DecodeError::Truncated), "cut to {len}");
     }
@@ -474,7 +475,7 @@ fn log_entry_decoding_detects_every_truncation() {
 #[test]
 fn decoding_copies_neither_keys_nor_values() {
     let commands = vec![put_command(None, None)];
-    let bytes = encode_entry(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
+    let bytes = encode_entry(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
     let entry = decode_entry(&bytes).unwrap();
     let [KeyCommand::Put { key, value, .. }] = &entry.commands[0].as_write_request().unwrap().commands[..] else {
         unreachable!("a put was encoded");
@@ -487,7 +488,7 @@ fn decoding_copies_neither_keys_nor_values() {
 #[test]
 fn command_and_reply_types_stay_small_in_memory() {
     assert!(size_of::<LogCommand>() <= 200, "{}", size_of::<LogCommand>());
-    assert!(size_of::<CommandReply>() <= 104, "{}", size_of::<CommandReply>());
+    assert!(size_of::<LogCommandReply>() <= 104, "{}", size_of::<LogCommandReply>());
 }
 
 #[test]
@@ -499,7 +500,7 @@ fn the_largest_command_fits_in_an_entry() {
         KeyCommand::Put { key, value, ttl: Some(TtlMs(limits::TTL_MS_MAX)) },
         condition,
     ));
-    let entry = CommandBatchLogEntry {
+    let entry = TimestampedLogCommands {
         stamp: LogTime(u64::MAX),
         expired_max: u32::MAX,
         eviction: None,
@@ -526,7 +527,7 @@ fn encoding_an_unrepresentable_request_panics() {
 fn encoding_an_oversized_entry_panics() {
     let value = Value::try_from(Bytes::from(vec![0; limits::VALUE_BYTES_MAX])).unwrap();
     let put = |name| LogCommand::Write(KeyCommand::Put { key: test_key(name), value: value.clone(), ttl: None }.into());
-    encode_entry(&CommandBatchLogEntry {
+    encode_entry(&TimestampedLogCommands {
         stamp: LogTime(1),
         expired_max: 1,
         eviction: None,

@@ -19,7 +19,7 @@ use crate::values::collection::{Collection, KeyContent};
 use crate::values::hash::FIELD_DEADLINE_MAX;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
-use crate::values::stream::{Stream, entry_fits};
+use crate::values::stream::{Stream, entry_fits_value_size_limit};
 
 /// The latest version whose values are known to be the same.
 const RDB_VERSION_MAX: u16 = 12;
@@ -114,7 +114,7 @@ impl RestoredStreamBuilder {
         match item {
             RdbCollectionItem::StreamEntry { id, fields } => {
                 let fields: Vec<_> = fields.into_iter().map(Bytes::from).collect();
-                (stream.metadata().last_id < id_of(id) && entry_fits(&fields)).then_some(())?;
+                (stream.metadata().last_id < id_of(id) && entry_fits_value_size_limit(&fields)).then_some(())?;
                 stream.append_entry(id_of(id), &fields);
             }
             RdbCollectionItem::Counters(counters) => {

@@ -5,9 +5,9 @@ use steadfast_codec::types::LogTime;
 use self::deserialize::decode_dump_payload;
 use self::serialize::encode_dump_payload;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, SYNTAX_ERROR};
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::accounted_bytes;
 use crate::permissions::AclCategory;
@@ -22,15 +22,15 @@ pub(crate) const DUMP: CommandSpec = CommandSpec {
     summary: "Serialises a key's value for RESTORE, here or in Redis.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS,
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::KEYS,
+    handler: CommandParserByKind::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            let Some(stored) = view.get(&key) else { return Ok(CallReply::Nil) };
+            let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
             // A dump is no larger than the stored value.
             let bytes = usize::try_from(accounted_bytes(stored)).unwrap_or(usize::MAX);
             view.reply_budget().charge_bytes(bytes, "read it in parts with LRANGE, HSCAN, SSCAN, ZSCAN or XRANGE")?;
-            Ok(CallReply::Bytes(encode_dump_payload(&stored.content()).into()))
+            Ok(RedisReply::Bytes(encode_dump_payload(&stored.content()).into()))
         }))
     }),
 };
@@ -42,13 +42,13 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
     summary: "Creates a key from DUMP output, from here or from Redis.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: Cost::KEYS.short_reply(),
-    handler: CommandHandler::Copy(|args| {
+    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
+    handler: CommandParserByKind::Copy(|args| {
         let key = args.next_key()?;
         let moment = args.next_expiry(MILLISECOND_MS, ExpiryTime::In)?;
         let serialized = args.next_bytes()?.clone();
         let (mut replace, mut absolute) = (false, false);
-        while let Some(option) = args.next_option() {
+        while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "REPLACE" => replace = true,
                 "ABSTTL" => absolute = true,
@@ -79,7 +79,7 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
             } else {
                 edit.put_content(&key, content, deadline);
             }
-            Ok(CallReply::Done)
+            Ok(RedisReply::Done)
         }))
     }),
 };

@@ -84,7 +84,7 @@ fn encode_collection(out: &mut Vec<u8>, collection: &Collection) {
 }
 
 fn encode_stream(out: &mut Vec<u8>, stream: &Stream) {
-    let (all, head) = (stream.entry_range(), stream.metadata());
+    let (all, head) = (stream.all_entry_positions(), stream.metadata());
     out.put_u8(RDB_TYPE_STREAM_LISTPACKS_2);
     put_length(out, all.len().div_ceil(STREAM_NODE_ENTRIES_MAX) as u64);
     for start in all.clone().step_by(STREAM_NODE_ENTRIES_MAX) {

@@ -103,7 +103,7 @@ fn redis_stream_dumps_are_restored() {
     let Ok(KeyContent::Collection(Collection::Stream(stream))) = decode_dump_payload(&from_hex(dumped)) else {
         panic!("it is a stream")
     };
-    let shown = stream.entries(stream.entry_range()).map(|entry| {
+    let shown = stream.entries(stream.all_entry_positions()).map(|entry| {
         let fields = entry.fields().map(|it| format!(" {}", it.bytes().escape_ascii()));
         format!("{}{}", entry.id, fields.collect::<String>())
     });

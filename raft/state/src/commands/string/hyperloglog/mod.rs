@@ -4,9 +4,9 @@ use steadfast_codec::types::Key;
 
 use self::sketch::HyperLogLog;
 use super::replace_keep_ttl;
-use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::CallReply;
+use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -22,8 +22,8 @@ pub(crate) const PFADD: CommandSpec = CommandSpec {
     summary: "Adds elements to a HyperLogLog and returns whether it changed.",
     category: AclCategory::HyperLogLog,
     keys: KeySpec::FIRST,
-    cost: Cost::SKETCH.short_reply(),
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::SKETCH.short_reply(),
+    handler: CommandParserByKind::Write(|args| {
         let key = args.next_key()?;
         let elements = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
         Ok(Box::new(move |edit| {
@@ -36,7 +36,7 @@ pub(crate) const PFADD: CommandSpec = CommandSpec {
             if changed {
                 replace_keep_ttl(edit, &key, sketch.encode())?;
             }
-            Ok(CallReply::Integer(changed.into()))
+            Ok(RedisReply::Integer(changed.into()))
         }))
     }),
 };
@@ -48,10 +48,10 @@ pub(crate) const PFCOUNT: CommandSpec = CommandSpec {
     summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
     category: AclCategory::HyperLogLog,
     keys: KeySpec::ALL,
-    cost: Cost::SKETCHES.searching(),
-    handler: CommandHandler::Read(|args| {
+    cost: CommandWorkAndReplyCost::SKETCHES.with_long_search_flag(),
+    handler: CommandParserByKind::Read(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |view| Ok(CallReply::Integer(union_sketches(view, &keys)?.estimate()))))
+        Ok(Box::new(move |view| Ok(RedisReply::Integer(union_sketches(view, &keys)?.estimate()))))
     }),
 };
 
@@ -61,13 +61,13 @@ pub(crate) const PFMERGE: CommandSpec = CommandSpec {
     summary: "Merges HyperLogLogs into the first one.",
     category: AclCategory::HyperLogLog,
     keys: KeySpec::ALL,
-    cost: Cost::SKETCHES,
-    handler: CommandHandler::Write(|args| {
+    cost: CommandWorkAndReplyCost::SKETCHES,
+    handler: CommandParserByKind::Write(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |edit| {
             let merged = union_sketches(&edit.read_view(), &keys)?;
             replace_keep_ttl(edit, &keys[0], merged.encode())?;
-            Ok(CallReply::Done)
+            Ok(RedisReply::Done)
         }))
     }),
 };

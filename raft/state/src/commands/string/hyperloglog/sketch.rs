@@ -94,8 +94,8 @@ impl HyperLogLog {
         self.for_each_nonzero(|_, rank| counts[usize::from(rank.min(RANK_MAX))] += 1.0);
         let empty = all - counts.iter().sum::<f64>();
         let [_, between @ .., full] = counts;
-        let sum = between.iter().rfold(all * tau(1.0 - full / all), |sum, it| (sum + it) / 2.0);
-        (0.5 / LN_2 * all * all / (sum + all * sigma(empty / all))).round() as i64
+        let sum = between.iter().rfold(all * hll_tau_correction(1.0 - full / all), |sum, it| (sum + it) / 2.0);
+        (0.5 / LN_2 * all * all / (sum + all * hll_sigma_correction(empty / all))).round() as i64
     }
 
     fn for_each_nonzero(&self, mut visit: impl FnMut(usize, u8)) {
@@ -196,13 +196,13 @@ fn encode_sparse(registers: &[(usize, u8)]) -> Option<Vec<u8>> {
 const TERMS: usize = 64;
 
 /// Corrects for the fraction `x` of empty registers: `x + sum of x^(2^k) * 2^(k-1)`, for k from 1.
-fn sigma(x: f64) -> f64 {
+fn hll_sigma_correction(x: f64) -> f64 {
     let terms = std::iter::successors(Some((x * x, 1.0)), |(x, weight)| Some((x * x, weight * 2.0)));
     terms.take(TERMS).fold(x, |sum, (power, weight)| sum + power * weight)
 }
 
 /// Corrects for the fraction `1 - x` of full registers: `(1 - x - sum of (1 - x^(2^-k))^2 * 2^-k) / 3`.
-fn tau(x: f64) -> f64 {
+fn hll_tau_correction(x: f64) -> f64 {
     let terms = std::iter::successors(Some((x, 1.0)), |(x, weight)| Some((x.sqrt(), weight / 2.0)));
     let terms = terms.skip(1).map(|(root, weight)| (1.0 - root) * (1.0 - root) * weight);
     terms.take(TERMS).fold(1.0 - x, |rest, term| rest - term) / 3.0
