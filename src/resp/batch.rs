@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::limit;
 use tokio::time::Instant;
 
@@ -26,9 +26,9 @@ pub(super) struct PipelinedCall {
     pub(super) position: usize,
     pub(super) slot: Slot,
     pub(super) writes: bool,
-    call: RedisOpcodeAndArgs,
+    call: RedisCall,
     /// Further calls, if it has too many keys for one. They are atomic with the first.
-    overflow: Vec<RedisOpcodeAndArgs>,
+    overflow: Vec<RedisCall>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,7 @@ pub(super) enum ShardBatchOutcome {
 }
 
 impl PipelinedCall {
-    pub(super) fn new(position: usize, call: RedisOpcodeAndArgs, overflow: Vec<RedisOpcodeAndArgs>) -> Self {
+    pub(super) fn new(position: usize, call: RedisCall, overflow: Vec<RedisCall>) -> Self {
         let slot = call.slot().expect("it was checked to name a key");
         Self { position, slot, writes: call.is_write(), call, overflow }
     }
@@ -133,7 +133,7 @@ impl ShardBatch {
         let has_overflow = !self.commands[0].overflow.is_empty();
         let is_logged = self.has_writes() || has_overflow;
         // They are lent, and put back below.
-        let lend = |it: &mut PipelinedCall| RedisOpcodeAndArgs { args: std::mem::take(&mut it.call.args), ..it.call };
+        let lend = |it: &mut PipelinedCall| RedisCall { args: std::mem::take(&mut it.call.args), ..it.call };
         let mut calls: Vec<_> = self.commands.iter_mut().map(lend).collect();
         calls.extend(self.commands[0].overflow.iter().cloned());
         let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);

@@ -6,7 +6,7 @@ use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::commands::{CommandSpec, KeySpec};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -26,9 +26,9 @@ use super::wire::BufferedRedisConnection;
 use crate::access::audit::AuditActor;
 
 enum ClassifiedRedisCommand {
-    Batched(RedisOpcodeAndArgs),
+    Batched(RedisCall),
     /// Alone, blocking if necessary.
-    Blocking(RedisOpcodeAndArgs, BlockingSpec),
+    Blocking(RedisCall, BlockingSpec),
     /// In parts.
     Split(CrossSlotSplitCommand),
     /// Not at all.
@@ -275,7 +275,7 @@ impl RedisSession {
         &self,
         command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
-    ) -> Result<Option<RedisOpcodeAndArgs>, Failure> {
+    ) -> Result<Option<RedisCall>, Failure> {
         if let Some(command) = command {
             let is_long = args.get(1).is_some_and(|it| limits::CHANNEL_BYTES_MAX < it.len());
             if is_long && command.has_flag(ConnectionCommandFlag::Publishes) {

@@ -16,7 +16,7 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 
 use super::batch::{
     PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_acl_or_space_refusal,
@@ -75,7 +75,7 @@ impl Default for CommandPipeline {
 
 impl CommandPipeline {
     /// Adds a call that names keys.
-    pub(super) fn push_call(&mut self, call: RedisOpcodeAndArgs) {
+    pub(super) fn push_call(&mut self, call: RedisCall) {
         let reply =
             if call.nil_reply_is_null_array() { PipelinedReplyShape::Array } else { PipelinedReplyShape::Single };
         self.replies.push_back(reply(self.results.len()));
@@ -96,7 +96,7 @@ impl CommandPipeline {
         self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
     }
 
-    fn enqueue(&mut self, call: RedisOpcodeAndArgs, overflow: Vec<RedisOpcodeAndArgs>) {
+    fn enqueue(&mut self, call: RedisCall, overflow: Vec<RedisCall>) {
         self.waiting.push(PipelinedCall::new(self.results.len(), call, overflow));
         self.results.push(None);
     }

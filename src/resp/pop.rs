@@ -8,7 +8,7 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::blocking::{BlockingCall, WaitQueueTicket};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::wait::BlockingSpec;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -22,7 +22,7 @@ const NO_MEMORY: Failure =
     Failure::custom("OOM the node has no memory left for blocked commands; wait for fewer keys, or try again later");
 
 pub(super) async fn execute_blocking(
-    call: &RedisOpcodeAndArgs,
+    call: &RedisCall,
     wait: BlockingSpec,
     session: &mut RedisSession,
     wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
@@ -33,7 +33,7 @@ pub(super) async fn execute_blocking(
     }
     let queues = Arc::clone(&session.port.wait_queues);
     queues.yield_if_many_keys(wait.keys.len()).await;
-    let call = RedisOpcodeAndArgs { operation: call.operation, args: deep_copy_args(&call.args) };
+    let call = RedisCall { operation: call.operation, args: deep_copy_args(&call.args) };
     session.client.lock_details().command = CommandSpec::by_number(call.operation).map_or("", |it| it.name);
     let mut blocking = BlockingCall::new(queues, session.login.node.clone(), call, wait);
     let result = match blocking.try_without_blocking().await.transpose() {

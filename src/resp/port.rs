@@ -9,7 +9,7 @@ use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::BlockedClientQueues;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
@@ -83,7 +83,7 @@ impl RedisPortState {
     /// Records the results and the duration of a batch of calls.
     pub(super) fn record_command_stats(
         &self,
-        calls: &[RedisOpcodeAndArgs],
+        calls: &[RedisCall],
         outputs: &[RedisReply],
         client: &RedisClientInfo,
         took: Duration,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::port::RedisPortState;
@@ -13,7 +13,7 @@ use super::reply::is_definitely_not_applied;
 #[derive(Debug)]
 pub(super) struct CrossSlotSplitCommand {
     /// For each slot, the calls to run atomically: several only if one cannot take all its keys.
-    pub(super) parts: Vec<Vec<RedisOpcodeAndArgs>>,
+    pub(super) parts: Vec<Vec<RedisCall>>,
     pub(super) merge: CrossSlotReplyMerge,
 }
 
@@ -79,8 +79,8 @@ pub(super) fn split_by_slot(
 }
 
 /// Checks that a slot's calls fit into one log entry.
-fn check_calls_fit_one_log_entry(calls: Vec<RedisOpcodeAndArgs>) -> Result<Vec<RedisOpcodeAndArgs>, Failure> {
-    let (bytes, bytes_max) = (calls.iter().map(RedisOpcodeAndArgs::encoded_bytes).sum(), limits::TRANSACTION_BYTES_MAX);
+fn check_calls_fit_one_log_entry(calls: Vec<RedisCall>) -> Result<Vec<RedisCall>, Failure> {
+    let (bytes, bytes_max) = (calls.iter().map(RedisCall::encoded_bytes).sum(), limits::TRANSACTION_BYTES_MAX);
     if bytes_max < bytes {
         let why = format!(
             "the command has {bytes} bytes for one slot, and may have {bytes_max}; nothing was changed, so send several"

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_state::commands::args::parse_integer;
 use steadfast_state::commands::{CommandSpec, OPERATIONS};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 
 use super::clients::RedisClientInfo;
@@ -102,13 +102,7 @@ impl SlowlogSettings {
 
 impl RedisPortStats {
     /// Records the duration of a batch of calls, including waiting.
-    pub(super) fn record_latency(
-        &mut self,
-        calls: &[RedisOpcodeAndArgs],
-        client: &RedisClientInfo,
-        at_ms: u64,
-        took: Duration,
-    ) {
+    pub(super) fn record_latency(&mut self, calls: &[RedisCall], client: &RedisClientInfo, at_ms: u64, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
         for call in calls {
@@ -120,7 +114,7 @@ impl RedisPortStats {
         let SlowlogSettings { slowlog_threshold_us, latency_threshold_ms, .. } = self.settings;
         if u64::try_from(slowlog_threshold_us).is_ok_and(|least| least <= us) {
             // These only waited, and one pipeline of them would fill the log. A threshold of 0 asks for all.
-            let is_quick = |call: &RedisOpcodeAndArgs| {
+            let is_quick = |call: &RedisCall| {
                 CommandSpec::by_number(call.operation).is_some_and(|it| matches!(it.name, "GET" | "SET"))
             };
             let runs = calls.chunk_by(|a, b| a.operation == b.operation && is_quick(a) && 0 < slowlog_threshold_us);
@@ -135,7 +129,7 @@ impl RedisPortStats {
         self.connection_commands += 1;
     }
 
-    pub(super) fn count_hits_and_misses(&mut self, call: &RedisOpcodeAndArgs, output: &RedisReply) {
+    pub(super) fn count_hits_and_misses(&mut self, call: &RedisCall, output: &RedisReply) {
         match output {
             RedisReply::Failed(_) | RedisReply::Error(_) => self.failures += 1,
             _ if call.is_write() => {}
@@ -163,7 +157,7 @@ impl RedisPortStats {
         (self.connection_commands, self.hits, self.misses, self.failures) = (0, 0, 0, 0);
     }
 
-    fn record_slowlog(&mut self, call: &RedisOpcodeAndArgs, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
+    fn record_slowlog(&mut self, call: &RedisCall, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
         let name = CommandSpec::by_number(call.operation).map(|operation| operation.name);
         let args = call.args.iter().take(SLOWLOG_ARGS_MAX).map(|arg| {
             // A slice would pin the whole read buffer.
@@ -362,9 +356,9 @@ mod tests {
         RedisClientRegistry::default().register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into())
     }
 
-    fn test_call(name: &'static str) -> RedisOpcodeAndArgs {
+    fn test_call(name: &'static str) -> RedisCall {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-        RedisOpcodeAndArgs { operation, args: vec![Bytes::from_static(b"k")] }
+        RedisCall { operation, args: vec![Bytes::from_static(b"k")] }
     }
 
     fn encode_as_resp2(reply: &RedisReply) -> String {

@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::CROSSSLOT;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
@@ -58,7 +58,7 @@ enum WatchCommandErrors {
 
 #[derive(Debug, Default)]
 struct MultiQueue {
-    calls: Vec<RedisOpcodeAndArgs>,
+    calls: Vec<RedisCall>,
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
     deferred: CommandsDeferredAfterExec,
@@ -89,7 +89,7 @@ impl MultiState {
     /// Returns about how large the reply to `EXEC` can be; 0 if it is short.
     pub(super) fn reply_bytes_max(&self) -> usize {
         let calls = self.queue.iter().flat_map(|queue| &queue.calls);
-        calls.map(RedisOpcodeAndArgs::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
+        calls.map(RedisCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
     pub(super) fn begin(&mut self) -> Result<RedisReply, Failure> {
@@ -186,7 +186,7 @@ impl MultiState {
     }
 
     /// Queues a command of the open transaction: its call, or else its words for the connection to answer.
-    pub(super) fn enqueue(&mut self, call: Option<RedisOpcodeAndArgs>, args: &[Bytes]) -> Result<(), Failure> {
+    pub(super) fn enqueue(&mut self, call: Option<RedisCall>, args: &[Bytes]) -> Result<(), Failure> {
         let calls_bytes_max = self.calls_bytes_max();
         let queue = self.queue.as_mut().ok_or("there is no transaction")?;
         if queue.aborted.is_some() {
@@ -194,7 +194,7 @@ impl MultiState {
         }
         let place = queue.calls.len() + queue.deferred.len();
         let own_bytes = || args.iter().map(Bytes::len).sum();
-        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisOpcodeAndArgs::encoded_bytes);
+        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisCall::encoded_bytes);
         if place == limits::BATCH_CALLS_MAX || calls_bytes_max < queue.entry_bytes {
             return Err(TOO_LONG.into());
         }
@@ -236,7 +236,7 @@ impl MultiState {
             })?;
         }
         let keys = watched.iter().map(|watched| watched.key.as_bytes());
-        let slots = keys.chain(calls.iter().flat_map(RedisOpcodeAndArgs::keys)).map(Slot::for_key_bytes);
+        let slots = keys.chain(calls.iter().flat_map(RedisCall::keys)).map(Slot::for_key_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.allows_cross_slot() {
             return Err(CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI"));
@@ -253,11 +253,11 @@ impl MultiState {
 /// Replaces the code of queued `FCALL`s by the current one.
 fn reparse_queued_fcalls(
     node: &Node,
-    calls: &mut [RedisOpcodeAndArgs],
+    calls: &mut [RedisCall],
     functions: Vec<(usize, Vec<Bytes>)>,
     calls_bytes_max: usize,
 ) -> Result<(), Failure> {
-    let mut bytes: usize = calls.iter().map(RedisOpcodeAndArgs::encoded_bytes).sum();
+    let mut bytes: usize = calls.iter().map(RedisCall::encoded_bytes).sum();
     for (index, head) in functions {
         let call = node.parse_call(&head[0], [&head[1..], &calls[index].args[1..]].concat())?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();

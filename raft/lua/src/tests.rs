@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, ScriptPublishedMessage, ScriptTimeLimit};
+use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -22,7 +22,7 @@ fn eval_command(text: &str, args: &[&str]) -> LogCommand {
     let args = [text].into_iter().chain(args.iter().copied());
     let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
     let options = BatchExecutionContext { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, ..Default::default() };
-    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisOpcodeAndArgs { operation, args }], options))
+    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], options))
 }
 
 /// Applies a script as a shard does, on a replica that runs it and one that does not. Both must be the same then.

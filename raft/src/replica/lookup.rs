@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use steadfast_codec::types::{Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::context::CommandLimitsAndSeed;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::FailureKind;
@@ -114,11 +114,11 @@ impl ReadQuery for Key {
 }
 
 /// Read-only calls. As many of the first are answered as fit.
-impl ReadQuery for Vec<RedisOpcodeAndArgs> {
+impl ReadQuery for Vec<RedisCall> {
     type Body = Vec<RedisReply>;
 
     fn slot(&self) -> Option<Slot> {
-        self.iter().flat_map(RedisOpcodeAndArgs::keys).next().map(Slot::for_key_bytes)
+        self.iter().flat_map(RedisCall::keys).next().map(Slot::for_key_bytes)
     }
 
     async fn look_up(
@@ -225,7 +225,7 @@ impl Shard {
     /// Runs a slow call on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
     async fn run_slow_read(
         &self,
-        call: RedisOpcodeAndArgs,
+        call: RedisCall,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
         context: CommandLimitsAndSeed,
         deadline: Instant,
@@ -300,7 +300,7 @@ impl Shard {
 fn run_read_commands(
     header: ResponseHeader,
     state: &ShardStateMachine,
-    calls: &[RedisOpcodeAndArgs],
+    calls: &[RedisCall],
     stamp: Option<LogTime>,
     context: CommandLimitsAndSeed,
 ) -> UnconfirmedReadResult<Vec<RedisReply>> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{GroupId, Key, ReplicaId, ShardId};
 use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::call::{CALLS, RedisOpcodeAndArgs};
+use steadfast_state::entry::call::{CALLS, RedisCall};
 use steadfast_state::entry::request::WriteRequest;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
     Get(ReadRequest<Key>),
-    Calls(ReadRequest<Vec<RedisOpcodeAndArgs>>),
+    Calls(ReadRequest<Vec<RedisCall>>),
     Write(WriteRequest),
     Keyless(KeylessWriteRequest),
     Change(ShardAdminCommandRequest),

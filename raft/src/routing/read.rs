@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -66,7 +66,7 @@ impl ReadQueryWireCodec for Key {
 }
 
 /// As the outputs of a batch that ran.
-impl ReadQueryWireCodec for Vec<RedisOpcodeAndArgs> {
+impl ReadQueryWireCodec for Vec<RedisCall> {
     const REQUEST_TAG: u8 = request_tag::CALLS;
     const RESPONSE_TAG: u8 = response_tag::RESPONSE_OUTPUTS;
 

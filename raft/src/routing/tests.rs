@@ -9,7 +9,7 @@ use steadfast_codec::types::{
     Key, LeaderTerm, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs, Value,
 };
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
@@ -131,10 +131,7 @@ fn forwarded_response_encoding_is_stable() {
         hex("01 01 H 01 01 00000001 76 0000000000000003 00")
     );
     assert_eq!(
-        check_response_round_trip(
-            &read_request(Vec::<RedisOpcodeAndArgs>::new()),
-            &ok_response(STALE, vec![RedisReply::Nil])
-        ),
+        check_response_round_trip(&read_request(Vec::<RedisCall>::new()), &ok_response(STALE, vec![RedisReply::Nil])),
         hex("01 09 H 02 0000000000000003 01 00000001 00")
     );
     let put = WriteRequest::from(KeyCommand::Put { key: sample_key(), value: sample_value(), ttl: None });

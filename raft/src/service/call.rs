@@ -11,7 +11,7 @@ use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
@@ -45,7 +45,7 @@ pub enum DeletePrefixError {
 
 impl Node {
     /// Parses and validates a call from an operation's name and arguments.
-    pub fn parse_call(&self, name: &[u8], args: Vec<Bytes>) -> Result<RedisOpcodeAndArgs, Failure> {
+    pub fn parse_call(&self, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
         let unknown = || {
             let name = name.escape_ascii();
             Failure::from(format!("unknown command '{name}'"))
@@ -55,8 +55,8 @@ impl Node {
     }
 
     /// Validates a call from an operation's number and arguments.
-    pub fn validate_call(&self, operation: u16, args: Vec<Bytes>) -> Result<RedisOpcodeAndArgs, Failure> {
-        let call = RedisOpcodeAndArgs { operation, args };
+    pub fn validate_call(&self, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        let call = RedisCall { operation, args };
         let spec = commands::validate_call(&call, self.cluster_release())?;
         // Before it is measured: a script may be much longer than its name.
         let call = self.fcall_to_script(spec, self.inner.scripts.cache_eval_or_expand_evalsha(call))?;
@@ -97,11 +97,11 @@ impl Node {
     /// and as many run as fit into one response, at least one.
     pub async fn run_calls(
         &self,
-        calls: &mut Vec<RedisOpcodeAndArgs>,
+        calls: &mut Vec<RedisCall>,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
-        if calls.iter().any(RedisOpcodeAndArgs::is_write) {
+        if calls.iter().any(RedisCall::is_write) {
             let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
             let response = self.write(&mut batch, deadline).await;
             calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
@@ -128,7 +128,7 @@ impl Node {
     pub async fn exec_transaction(
         &self,
         watched: Vec<Condition>,
-        calls: Vec<RedisOpcodeAndArgs>,
+        calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> Result<Option<Vec<RedisReply>>, RequestError> {
         let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
@@ -261,7 +261,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<RedisReply, RequestError> {
         let (operation, _) = commands::CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let calls = [RedisOpcodeAndArgs { operation, args }];
+        let calls = [RedisCall { operation, args }];
         let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
         let request = KeylessWriteRequest { shard, request };
         let response =

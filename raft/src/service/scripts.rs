@@ -12,7 +12,7 @@ use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::args::{subcommand_arity_error, wrong_arity_error};
 use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 
 use crate::service::Node;
@@ -78,7 +78,7 @@ impl ScriptCache {
     }
 
     /// Replaces a known hash by its script, and caches scripts that are sent as text.
-    pub(crate) fn cache_eval_or_expand_evalsha(&self, mut call: RedisOpcodeAndArgs) -> RedisOpcodeAndArgs {
+    pub(crate) fn cache_eval_or_expand_evalsha(&self, mut call: RedisCall) -> RedisCall {
         let is_eval = || CommandSpec::by_number(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
         let Some(script) = call.as_script().filter(|_| is_eval()) else { return call };
         if !script.is_hash {
@@ -129,11 +129,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn fcall_to_script(
-        &self,
-        operation: &CommandSpec,
-        mut call: RedisOpcodeAndArgs,
-    ) -> Result<RedisOpcodeAndArgs, Failure> {
+    pub(crate) fn fcall_to_script(&self, operation: &CommandSpec, mut call: RedisCall) -> Result<RedisCall, Failure> {
         if ![FCALL.name, FCALL_RO.name].contains(&operation.name) {
             return Ok(call);
         }

@@ -19,7 +19,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
@@ -126,7 +126,7 @@ impl BankClient {
         let text = "local count = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], count) return count";
         let (operation, _) = CommandSpec::by_name(b"EVAL").expect("it is listed");
         let args = vec![text.into(), "1".into(), Bytes::copy_from_slice(bank_key("count").as_bytes())];
-        WriteRequest::batch(Vec::new(), [RedisOpcodeAndArgs { operation, args }], BatchExecutionContext::default())
+        WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], BatchExecutionContext::default())
     }
 
     async fn send_and_record(&self, process: SimProcess, command: WriteRequest, counts: bool, timeout: Duration) {

@@ -12,7 +12,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ pub(super) async fn authorize_and_parse_call(
     node: &Node,
     mut words: Vec<Bytes>,
     deadline: Instant,
-) -> Result<RedisOpcodeAndArgs, Box<Problem>> {
+) -> Result<RedisCall, Box<Problem>> {
     let rest = words.split_off(1);
     // Check the name as sent: parsing rewrites some commands into others.
     if let Some((number, _)) = CommandSpec::by_name(&words[0]) {

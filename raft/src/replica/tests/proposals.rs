@@ -5,7 +5,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, Key, LeaderTerm, ReleaseVersion, ReplicaId, Slot, SlotMapEpoch, Value, WalSequence,
 };
-use steadfast_state::entry::call::RedisOpcodeAndArgs;
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, codec};
@@ -277,9 +277,9 @@ async fn stale_read_reports_the_age_of_the_state_it_read() {
 /// Peers of a later release may know it, so going on would split the replicas.
 #[tokio::test(start_paused = true)]
 async fn replica_halts_at_an_entry_from_a_later_release() {
-    let made_up = RedisOpcodeAndArgs { operation: 60_000, args: vec!["k".into()] };
+    let made_up = RedisCall { operation: 60_000, args: vec!["k".into()] };
     let later = ReleaseVersion { minor: ReleaseVersion::LATEST.minor + 1, ..ReleaseVersion::LATEST };
-    let batch = |calls: Vec<RedisOpcodeAndArgs>, release| {
+    let batch = |calls: Vec<RedisCall>, release| {
         WriteRequest::batch(Vec::new(), calls, BatchExecutionContext { release, ..Default::default() })
     };
     for (batch, why) in [

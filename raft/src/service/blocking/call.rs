@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -37,7 +37,7 @@ pub struct BlockingCall {
     queues: Arc<BlockedClientQueues>,
     /// Acts for the client, whose rights may change while it waits.
     node: Node,
-    call: RedisOpcodeAndArgs,
+    call: RedisCall,
     wait: BlockingSpec,
     deadline: Option<Instant>,
     /// Whether the keys were seen empty since it arrived, which makes nil a correct reply.
@@ -55,13 +55,13 @@ pub enum WakeReason {
 }
 
 impl BlockingCall {
-    /// Prepares a call, with what [`RedisOpcodeAndArgs::blocking_spec`] has returned for it.
-    pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisOpcodeAndArgs, wait: BlockingSpec) -> Self {
+    /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
+    pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
         Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
     }
 
     /// Returns the call.
-    pub fn call(&self) -> &RedisOpcodeAndArgs {
+    pub fn call(&self) -> &RedisCall {
         &self.call
     }
 
@@ -181,7 +181,7 @@ impl BlockingCall {
     }
 
     /// Pops. `None`: there was nothing.
-    async fn try_pop(&mut self, call: RedisOpcodeAndArgs) -> Result<Option<RedisReply>, RequestError> {
+    async fn try_pop(&mut self, call: RedisCall) -> Result<Option<RedisReply>, RequestError> {
         let started = Instant::now();
         let deadline = started + limits::WRITE_TIMEOUT_DEFAULT;
         let answered = self.node.run_calls(&mut vec![call], ReadConsistency::default(), deadline).await;

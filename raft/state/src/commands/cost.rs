@@ -7,7 +7,7 @@
 use steadfast_codec::limits;
 
 use super::CommandSpec;
-use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::call::RedisCall;
 use crate::keyspace::Keyspace;
 
 /// The estimate for work that only the limits of a call bound.
@@ -24,9 +24,9 @@ const SKETCH_STEPS: u64 = 32;
 /// Steps for the largest table of `LCS`.
 const LCS_STEPS: u64 = 1 << 14;
 
-/// What an operation declares of its work and its reply. [`CommandWorkAndReplyCost::KEYS`] is safe for most; a closer one is faster.
+/// What an operation declares of its work and its reply. [`CommandCost::KEYS`] is safe for most; a closer one is faster.
 #[derive(Clone, Copy, Debug)]
-pub struct CommandWorkAndReplyCost {
+pub struct CommandCost {
     work: CommandWorkFormula,
     reply: ReplySizeClass,
     searches: bool,
@@ -57,7 +57,7 @@ enum ReplySizeClass {
     Any,
 }
 
-impl CommandWorkAndReplyCost {
+impl CommandCost {
     /// It may visit all that its keys hold.
     pub(crate) const KEYS: Self = Self::of(CommandWorkFormula::Keys);
     /// It visits about one item for each argument.
@@ -104,9 +104,9 @@ impl CommandWorkAndReplyCost {
     }
 }
 
-impl RedisOpcodeAndArgs {
-    fn cost(&self) -> CommandWorkAndReplyCost {
-        CommandSpec::by_number(self.operation).map_or(CommandWorkAndReplyCost::KEYS, |operation| operation.cost)
+impl RedisCall {
+    fn cost(&self) -> CommandCost {
+        CommandSpec::by_number(self.operation).map_or(CommandCost::KEYS, |operation| operation.cost)
     }
 
     /// Returns its steps in an entry.
@@ -135,7 +135,7 @@ impl RedisOpcodeAndArgs {
 
     /// Returns about how large its reply can be; 0 if it takes a few bytes.
     pub fn reply_bytes_max(&self) -> usize {
-        let CommandWorkAndReplyCost { work, reply, .. } = self.cost();
+        let CommandCost { work, reply, .. } = self.cost();
         let gets = || self.args.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
         let has_count = matches!(work, CommandWorkFormula::Pop) && self.args.len() != 1;
         match reply {

@@ -1,9 +1,9 @@
 //! Operations on data: one file each, from which everything else is derived.
 //!
 //! ```text
-//!   SET k v EX 60  -->  CommandSpec    -->  RedisArgParser    -->  handler      -->  CallReply
-//!   name, arguments     by its number       bad arguments     pure, on every    rendered by HTTP,
-//!                       in the log          stop here         replica alike     Redis and the CLI
+//!   SET k v EX 60  -->  CommandSpec    -->  RedisArgParser -->  handler      -->  RedisReply
+//!   name, arguments     by its number       bad arguments       pure, on every    rendered by HTTP,
+//!                       in the log          stop here           replica alike     Redis and the CLI
 //! ```
 //!
 //! An operation is declared once, as a [`CommandSpec`] in a file of its own, and listed in [`OPERATIONS`].
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, ReleaseVersion};
 
-use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, FailureKind};
 
 pub mod args;
@@ -51,7 +51,7 @@ mod tests;
 use crate::context::CommandLimitsAndSeed;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use args::{CommandArity, RedisArgParser};
-use cost::CommandWorkAndReplyCost;
+use cost::CommandCost;
 use script::ScriptScratchKeyspace;
 
 macro_rules! operations {
@@ -287,8 +287,8 @@ pub struct CommandSpec {
     pub category: crate::permissions::AclCategory,
     pub keys: KeySpec,
     /// How much it may do and return.
-    pub cost: CommandWorkAndReplyCost,
-    pub handler: CommandParserByKind,
+    pub cost: CommandCost,
+    pub handler: CommandHandler,
 }
 
 /// Which arguments are keys. All must be in one slot.
@@ -336,7 +336,7 @@ impl KeySpec {
 
 /// How an operation parses its arguments: it returns the action to run on the data.
 #[derive(Clone, Copy, Debug)]
-pub enum CommandParserByKind {
+pub enum CommandHandler {
     Read(fn(&mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure>),
     /// It may write, at most its arguments plus one value.
     Write(fn(&mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>),
@@ -387,7 +387,7 @@ impl CommandSpec {
     }
 
     pub fn is_write(&self) -> bool {
-        !matches!(self.handler, CommandParserByKind::Read(_))
+        !matches!(self.handler, CommandHandler::Read(_))
     }
 
     pub fn key_args<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
@@ -421,7 +421,7 @@ impl KeySpec {
 
 /// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
 /// nodes run.
-pub fn validate_call(call: &RedisOpcodeAndArgs, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
+pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
     let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
     let (words, words_max) = (call.args.len(), limits::CALL_ARGS_MAX);
     if words_max < words {
@@ -430,10 +430,10 @@ pub fn validate_call(call: &RedisOpcodeAndArgs, release: ReleaseVersion) -> Resu
     }
     let mut args = RedisArgParser::new(operation, &call.args);
     let parsed = match operation.handler {
-        CommandParserByKind::Read(parse) => parse(&mut args).map(drop),
-        CommandParserByKind::Write(parse) | CommandParserByKind::Copy(parse) => parse(&mut args).map(drop),
-        CommandParserByKind::Script(parse) => parse(&mut args),
-        CommandParserByKind::Nondeterministic(parse) => parse(&mut args).map(drop),
+        CommandHandler::Read(parse) => parse(&mut args).map(drop),
+        CommandHandler::Write(parse) | CommandHandler::Copy(parse) => parse(&mut args).map(drop),
+        CommandHandler::Script(parse) => parse(&mut args),
+        CommandHandler::Nondeterministic(parse) => parse(&mut args).map(drop),
     };
     // Redis counts the words before it reads any. A subcommand, which precedes the key, has counted its own.
     let fits = || operation.keys == KeySpec::SECOND || CommandArity::from_synopsis(operation.synopsis).accepts(words);
@@ -454,7 +454,7 @@ pub fn validate_call(call: &RedisOpcodeAndArgs, release: ReleaseVersion) -> Resu
 /// Runs read-only calls until together they exceed one call's reply or item budget, or one exceeds its own item budget.
 /// The first always gets a result; the caller must retry the rest.
 pub(crate) fn run_read_calls(
-    calls: &[RedisOpcodeAndArgs],
+    calls: &[RedisCall],
     keyspace: &Keyspace,
     now: LogTime,
     mut context: CommandLimitsAndSeed,
@@ -486,10 +486,10 @@ pub(crate) fn run_read_calls(
 /// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
 pub type ReadResultsOrExpiry = Result<Vec<RedisReply>, LogTime>;
 
-fn run_read_call(call: &RedisOpcodeAndArgs, view: &KeyspaceReadView<'_>) -> RedisReply {
+fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> RedisReply {
     let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-        let CommandParserByKind::Read(parse) = operation.handler else { return Err("this command writes".into()) };
+        let CommandHandler::Read(parse) = operation.handler else { return Err("this command writes".into()) };
         parse(&mut RedisArgParser::new(operation, &call.args))?(view)
     };
     run().unwrap_or_else(RedisReply::from)
@@ -497,7 +497,7 @@ fn run_read_call(call: &RedisOpcodeAndArgs, view: &KeyspaceReadView<'_>) -> Redi
 
 /// Runs a call of an entry.
 fn run_call(
-    call: &RedisOpcodeAndArgs,
+    call: &RedisCall,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
     context: CommandLimitsAndSeed,
@@ -516,7 +516,7 @@ fn run_call(
 
 /// Returns the keys for which a call is checked against the limits of namespaces. A consumer group records what it
 /// delivers, and must be able to drain a stream that is full.
-fn quota_checked_keys(call: &RedisOpcodeAndArgs) -> Vec<&[u8]> {
+fn quota_checked_keys(call: &RedisCall) -> Vec<&[u8]> {
     match CommandSpec::by_number(call.operation).map(|it| it.name) {
         Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
         _ => call.keys().collect(),
@@ -524,7 +524,7 @@ fn quota_checked_keys(call: &RedisOpcodeAndArgs) -> Vec<&[u8]> {
 }
 
 fn write_or_undo_if_reply_too_big(
-    call: &RedisOpcodeAndArgs,
+    call: &RedisCall,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
     context: CommandLimitsAndSeed,
@@ -552,10 +552,10 @@ pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<R
     }
 }
 
-fn run_write_call(call: &RedisOpcodeAndArgs, edit: &mut KeyspaceWriteView<'_>) -> RedisReply {
+fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> RedisReply {
     let mut run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-        let (CommandParserByKind::Write(parse) | CommandParserByKind::Copy(parse)) = operation.handler else {
+        let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
         parse(&mut RedisArgParser::new(operation, &call.args))?(edit.set_event_name(operation.name))
@@ -563,7 +563,7 @@ fn run_write_call(call: &RedisOpcodeAndArgs, edit: &mut KeyspaceWriteView<'_>) -
     run().unwrap_or_else(RedisReply::from)
 }
 
-impl RedisOpcodeAndArgs {
+impl RedisCall {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
         keys.select_keys(&self.args).map(|key| &key[..])
@@ -584,6 +584,6 @@ impl RedisOpcodeAndArgs {
     /// Whether it may write more than its arguments and a value.
     pub(crate) fn copies_stored_data(&self) -> bool {
         let operation = CommandSpec::by_number(self.operation);
-        operation.is_some_and(|it| matches!(it.handler, CommandParserByKind::Copy(_)))
+        operation.is_some_and(|it| matches!(it.handler, CommandHandler::Copy(_)))
     }
 }

@@ -2,9 +2,9 @@
 
 use steadfast_codec::types::Key;
 
-use super::{CommandParserByKind, CommandSpec};
+use super::{CommandHandler, CommandSpec};
 use crate::entry::access::UserRights;
-use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
@@ -14,8 +14,8 @@ impl CommandPermission {
         let operation = CommandSpec::by_number(number).expect("calls are of listed operations");
         let need = match operation.handler {
             // Each command of a script is checked when it runs.
-            CommandParserByKind::Read(_) | CommandParserByKind::Script(_) => RequiredAccess::Read,
-            CommandParserByKind::Write(_) | CommandParserByKind::Copy(_) | CommandParserByKind::Nondeterministic(_) => {
+            CommandHandler::Read(_) | CommandHandler::Script(_) => RequiredAccess::Read,
+            CommandHandler::Write(_) | CommandHandler::Copy(_) | CommandHandler::Nondeterministic(_) => {
                 RequiredAccess::Write
             }
         };
@@ -25,7 +25,7 @@ impl CommandPermission {
 
 impl UserRights {
     /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
-    pub fn check_call(&self, call: &RedisOpcodeAndArgs) -> Result<(), AccessDenied> {
+    pub fn check_call(&self, call: &RedisCall) -> Result<(), AccessDenied> {
         self.check_access(&CommandPermission::for_command(call.operation), call.keys())
     }
 
@@ -65,7 +65,7 @@ mod tests {
     fn allows_command(rights: &UserRights, command: &str) -> bool {
         let mut words = split_strings(command).into_iter();
         let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
-        rights.check_call(&RedisOpcodeAndArgs { operation, args: words.map(Into::into).collect() }).is_ok()
+        rights.check_call(&RedisCall { operation, args: words.map(Into::into).collect() }).is_ok()
     }
 
     #[test]

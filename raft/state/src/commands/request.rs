@@ -6,7 +6,7 @@ use steadfast_codec::types::{Key, Revision, Slot};
 use super::run_call;
 use super::string::increment::apply_increment;
 use crate::context::CommandLimitsAndSeed;
-use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::call::RedisCall;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
 use crate::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
@@ -23,7 +23,7 @@ impl WriteRequest {
     /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::for_key_bytes);
-        slot.or_else(|| self.calls().find_map(RedisOpcodeAndArgs::slot))
+        slot.or_else(|| self.calls().find_map(RedisCall::slot))
     }
 
     /// Whether it contains scripts, and so must not be logged as it is.
@@ -38,11 +38,11 @@ impl WriteRequest {
 
 impl KeyCommand {
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisOpcodeAndArgs::keys))
+        self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::keys))
     }
 
     fn is_write(&self) -> bool {
-        self.as_call().map_or(!matches!(self, Self::Get(_)), RedisOpcodeAndArgs::is_write)
+        self.as_call().map_or(!matches!(self, Self::Get(_)), RedisCall::is_write)
     }
 }
 

@@ -19,11 +19,11 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_integer};
-use super::cost::CommandWorkAndReplyCost;
-use super::{CommandParserByKind, CommandSpec, KeySpec, run_call, run_read_call};
+use super::cost::CommandCost;
+use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::access::UserRights;
-use crate::entry::call::{RedisOpcodeAndArgs, RedisReply, ScriptPublishedMessage, ScriptTimeLimit};
+use crate::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage, ScriptTimeLimit};
 use crate::entry::request::BatchExecutionContext;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::UndoLog;
@@ -41,8 +41,8 @@ const fn script_command_spec(name: &'static str, synopsis: &'static str, summary
         summary,
         category: AclCategory::Scripting,
         keys: KeySpec::COUNTED_BY_SECOND,
-        cost: CommandWorkAndReplyCost::KEYS,
-        handler: CommandParserByKind::Script(check_script_args),
+        cost: CommandCost::KEYS,
+        handler: CommandHandler::Script(check_script_args),
     }
 }
 
@@ -101,18 +101,18 @@ pub struct ScriptInvocation<'a> {
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
     /// Set if this is an operation executed like a script, rather than Lua source.
-    pub operation: Option<&'a RedisOpcodeAndArgs>,
+    pub operation: Option<&'a RedisCall>,
 }
 
-impl RedisOpcodeAndArgs {
+impl RedisCall {
     pub fn as_script(&self) -> Option<ScriptInvocation<'_>> {
         let operation = CommandSpec::by_number(self.operation)?;
-        if let CommandParserByKind::Nondeterministic(_) = operation.handler {
+        if let CommandHandler::Nondeterministic(_) = operation.handler {
             let (text, operation) = (self.args.first()?, Some(self));
             let (keys, args) = (&[][..], &[][..]);
             return Some(ScriptInvocation { text, is_hash: false, is_read_only: false, keys, args, operation });
         }
-        let CommandParserByKind::Script(_) = operation.handler else { return None };
+        let CommandHandler::Script(_) = operation.handler else { return None };
         let [text, count, rest @ ..] = &self.args[..] else { return None };
         let count = usize::try_from(parse_integer(count)?).ok()?;
         let (keys, args) = rest.split_at_checked(count)?;
@@ -147,7 +147,7 @@ pub struct ScriptScratchKeyspace {
     /// The context of the next recorded call.
     context: Option<CommandLimitsAndSeed>,
     unlogged_context: Option<CommandLimitsAndSeed>,
-    written: Vec<RedisOpcodeAndArgs>,
+    written: Vec<RedisCall>,
     /// What undoes the innermost [`ScriptScratchKeyspace::run_atomically`], while there is one.
     undo: Option<UndoLog>,
     /// Messages to publish once the calls are logged.
@@ -175,7 +175,7 @@ impl ScriptScratchKeyspace {
     }
 
     /// Returns the resulting keyspace and the recorded calls.
-    pub(crate) fn into_keyspace_and_writes(self) -> (Keyspace, Vec<RedisOpcodeAndArgs>) {
+    pub(crate) fn into_keyspace_and_writes(self) -> (Keyspace, Vec<RedisCall>) {
         (self.keyspace, self.written)
     }
 
@@ -234,10 +234,10 @@ impl ScriptScratchKeyspace {
         if operation.keys == KeySpec::NONE {
             return Err(NOT_ALLOWED_HERE);
         }
-        if matches!(operation.handler, CommandParserByKind::Script(_)) {
+        if matches!(operation.handler, CommandHandler::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
-        let call = RedisOpcodeAndArgs { operation: number, args };
+        let call = RedisCall { operation: number, args };
         super::validate_call(&call, self.keyspace.release()).map_err(|why| {
             let instead = "Wrong number of args calling Redis command from script";
             if why.kind() == FailureKind::WrongArity { instead.into() } else { why }
@@ -256,7 +256,7 @@ impl ScriptScratchKeyspace {
                  give them a common {tag}, and pass one at least",
             ));
         }
-        if let CommandParserByKind::Nondeterministic(_) = operation.handler {
+        if let CommandHandler::Nondeterministic(_) = operation.handler {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
         }
@@ -264,9 +264,9 @@ impl ScriptScratchKeyspace {
     }
 
     /// Runs an operation whose writes are logged instead of itself.
-    pub fn run_nondeterministic(&mut self, call: &RedisOpcodeAndArgs) -> Result<RedisReply, Failure> {
+    pub fn run_nondeterministic(&mut self, call: &RedisCall) -> Result<RedisReply, Failure> {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-        let CommandParserByKind::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
+        let CommandHandler::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
         parse(&mut RedisArgParser::new(operation, &call.args))?(self)
     }
 
@@ -277,7 +277,7 @@ impl ScriptScratchKeyspace {
         args: Vec<Bytes>,
     ) -> Result<RedisReply, Failure> {
         let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let output = self.execute_and_record(&RedisOpcodeAndArgs { operation, args });
+        let output = self.execute_and_record(&RedisCall { operation, args });
         if let RedisReply::Failed(why) = output { Err(why) } else { Ok(output) }
     }
 
@@ -332,7 +332,7 @@ impl ScriptScratchKeyspace {
     }
 
     /// Runs a call, and records it if it changed anything.
-    pub(crate) fn execute_and_record(&mut self, call: &RedisOpcodeAndArgs) -> RedisReply {
+    pub(crate) fn execute_and_record(&mut self, call: &RedisCall) -> RedisReply {
         let (Some(context), Some(aside)) = (self.context, self.unlogged_context) else {
             unreachable!("a stage begins with what calls are given")
         };

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::CommandSpec;
 use super::args::parse_block_timeout;
 use super::stream::read::{XreadArgPositions, parse_block_ms};
-use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::call::RedisCall;
 
 /// What a client waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct BlockingSpec {
 pub struct BlockingKeyAndProbe {
     pub key: Bytes,
     /// Reports what is available: a count of items that clients consume, or any other non-nil for all clients.
-    pub probe: RedisOpcodeAndArgs,
+    pub probe: RedisCall,
 }
 
 impl BlockingKeyAndProbe {
@@ -33,7 +33,7 @@ impl BlockingKeyAndProbe {
         let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        Self { key: Bytes::copy_from_slice(key), probe: RedisOpcodeAndArgs { operation, args } }
+        Self { key: Bytes::copy_from_slice(key), probe: RedisCall { operation, args } }
     }
 }
 
@@ -61,7 +61,7 @@ impl BlockingArgLayout {
     }
 }
 
-impl RedisOpcodeAndArgs {
+impl RedisCall {
     /// Returns what the call waits for when there is no data, if it blocks.
     pub fn blocking_spec(&self) -> Option<BlockingSpec> {
         let operation = CommandSpec::by_number(self.operation)?;
@@ -138,10 +138,10 @@ impl RedisOpcodeAndArgs {
 mod tests {
     use super::*;
 
-    fn parse_call(text: &'static str) -> RedisOpcodeAndArgs {
+    fn parse_call(text: &'static str) -> RedisCall {
         let mut words = text.split(' ').map(Bytes::from);
         let (operation, _) = CommandSpec::by_name(&words.next().expect("a name")).expect("it is listed");
-        let call = RedisOpcodeAndArgs { operation, args: words.collect() };
+        let call = RedisCall { operation, args: words.collect() };
         crate::commands::validate_call(&call, steadfast_codec::types::ReleaseVersion::LATEST).expect("it is right");
         call
     }

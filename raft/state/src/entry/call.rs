@@ -23,7 +23,7 @@ use steadfast_codec::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RedisOpcodeAndArgs {
+pub struct RedisCall {
     /// Its permanent number.
     pub operation: u16,
     pub args: Vec<Bytes>,
@@ -106,7 +106,7 @@ const NAMED: u8 = 13;
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
-impl RedisOpcodeAndArgs {
+impl RedisCall {
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
@@ -116,7 +116,7 @@ impl RedisOpcodeAndArgs {
 pub const CALLS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
-layout!(struct RedisOpcodeAndArgs { operation, args });
+layout!(struct RedisCall { operation, args });
 layout!(struct ScriptPublishedMessage { is_sharded, channel, payload });
 
 impl From<&Key> for RedisReply {

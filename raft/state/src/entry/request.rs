@@ -12,7 +12,7 @@ use smallvec::{SmallVec, smallvec};
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
 
 use super::access::UserRights;
-use super::call::{RedisOpcodeAndArgs, ScriptTimeLimit};
+use super::call::{RedisCall, ScriptTimeLimit};
 use super::increment::IncrementCommand;
 
 /// Commands for one shard, which run in order and without interleaving if all conditions hold.
@@ -82,7 +82,7 @@ pub enum KeyCommand {
     /// Adds to a number. Boxed, because commands are moved often and few are increments.
     Increment(Box<IncrementCommand>),
     /// Runs an operation of [`crate::commands`].
-    Call(RedisOpcodeAndArgs),
+    Call(RedisCall),
 }
 
 /// What must hold for a key.
@@ -136,7 +136,7 @@ impl WriteRequest {
     /// Returns a batch. Each condition is [`Predicate::Unchanged`].
     pub fn batch(
         conditions: Vec<Condition>,
-        calls: impl IntoIterator<Item = RedisOpcodeAndArgs>,
+        calls: impl IntoIterator<Item = RedisCall>,
         options: BatchExecutionContext,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
@@ -171,7 +171,7 @@ impl WriteRequest {
     }
 
     /// Returns the calls among its commands.
-    pub fn calls(&self) -> impl Iterator<Item = &RedisOpcodeAndArgs> {
+    pub fn calls(&self) -> impl Iterator<Item = &RedisCall> {
         self.commands.iter().filter_map(KeyCommand::as_call)
     }
 
@@ -209,12 +209,12 @@ impl KeyCommand {
     }
 
     /// Returns the call that it is, if it is one.
-    pub(crate) fn as_call(&self) -> Option<&RedisOpcodeAndArgs> {
+    pub(crate) fn as_call(&self) -> Option<&RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 
     /// Does the same by value.
-    pub fn into_call(self) -> Option<RedisOpcodeAndArgs> {
+    pub fn into_call(self) -> Option<RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 }

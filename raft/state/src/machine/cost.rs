@@ -4,7 +4,7 @@ use steadfast_codec::{Encode, limits};
 
 use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
-use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
@@ -84,7 +84,7 @@ impl ShardStateMachine {
 
 /// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data.
 fn stored_bytes_max(request: &WriteRequest) -> u64 {
-    if request.calls().any(RedisOpcodeAndArgs::copies_stored_data) {
+    if request.calls().any(RedisCall::copies_stored_data) {
         return u64::MAX;
     }
     let args = request.calls().map(|call| call.args.len() as u64).sum::<u64>();

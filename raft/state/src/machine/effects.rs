@@ -19,7 +19,7 @@ use steadfast_codec::types::{Revision, Slot};
 use super::ShardStateMachine;
 use crate::commands::check_reply_size;
 use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
-use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::eviction::EVICTION_BYTES;
 use crate::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
@@ -122,7 +122,7 @@ impl ShardStateMachine {
         options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
     ) -> (LogCommand, LogCommandResult) {
-        let instead = |calls: Vec<RedisOpcodeAndArgs>| {
+        let instead = |calls: Vec<RedisCall>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
             let BatchExecutionContext { release, visits_max, seed, .. } = *options;
             let options = BatchExecutionContext { release, output_bytes_max, visits_max, seed, ..Default::default() };
@@ -167,7 +167,7 @@ impl ShardStateMachine {
 
     fn run_staged_call(
         &self,
-        call: &RedisOpcodeAndArgs,
+        call: &RedisCall,
         stage: &mut ScriptScratchKeyspace,
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<RedisReply, Failure> {
@@ -176,7 +176,7 @@ impl ShardStateMachine {
         Ok(stage.attach_published_messages(reply))
     }
 
-    fn key_scope(&self, call: &RedisOpcodeAndArgs) -> ScriptKeyScope {
+    fn key_scope(&self, call: &RedisCall) -> ScriptKeyScope {
         let all = [0, Slot::COUNT - 1].map(Slot::new);
         match (&self.slots[..], call.keys().next()) {
             ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => ScriptKeyScope::Everywhere,

@@ -30,7 +30,7 @@ use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
 use self::meta::ClusterMap;
 use crate::commands::{self, ReadResultsOrExpiry};
 use crate::context::CommandLimitsAndSeed;
-use crate::entry::call::RedisOpcodeAndArgs;
+use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
 use crate::entry::reply::{LogCommandReply, LogCommandResult};
@@ -115,11 +115,11 @@ impl ShardStateMachine {
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
     pub fn run_reads(
         &self,
-        calls: &[RedisOpcodeAndArgs],
+        calls: &[RedisCall],
         now: LogTime,
         context: CommandLimitsAndSeed,
     ) -> Result<ReadResultsOrExpiry, NotOwner> {
-        if !self.owns_keys(calls.iter().flat_map(RedisOpcodeAndArgs::keys)) {
+        if !self.owns_keys(calls.iter().flat_map(RedisCall::keys)) {
             return Err(NotOwner { epoch: self.epoch });
         }
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))

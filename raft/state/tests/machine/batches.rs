@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{DEPTH_MAX, RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{DEPTH_MAX, RedisCall, RedisReply};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{
     BatchExecutionContext, Condition, Predicate, SingleTxnOrBatchMode, WriteRequest,
@@ -14,9 +14,9 @@ use steadfast_state::machine::ShardStateMachine;
 
 use super::codec::check_round_trip;
 
-fn redis_call(name: &str, args: Vec<Bytes>) -> RedisOpcodeAndArgs {
+fn redis_call(name: &str, args: Vec<Bytes>) -> RedisCall {
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-    RedisOpcodeAndArgs { operation, args }
+    RedisCall { operation, args }
 }
 
 fn static_bytes(text: &'static str) -> Bytes {
@@ -75,7 +75,7 @@ fn batch_memory_growth_never_exceeds_its_estimated_bound() {
     let large = Bytes::from(vec![b'v'; limits::VALUE_BYTES_MAX]);
     let many = (0..6).flat_map(|n| [Bytes::from(format!("{{a}}{n}")), large.clone()]).collect();
     let set = redis_call("SET", vec![static_bytes("{a}from"), large.clone()]);
-    let run = |calls: Vec<RedisOpcodeAndArgs>| {
+    let run = |calls: Vec<RedisCall>| {
         let (output_bytes_max, visits_max) = (1 << 20, 1 << 20);
         let options = BatchExecutionContext { output_bytes_max, visits_max, ..Default::default() };
         LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))

@@ -8,7 +8,7 @@ use steadfast_codec::types::{
     Value,
 };
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::RedisOpcodeAndArgs;
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
@@ -155,7 +155,7 @@ fn state_after(commands: &[&str]) -> ShardStateMachine {
         let mut words = command.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
         let name = words.next().expect("a name");
         let (operation, _) = CommandSpec::by_name(&name).expect("it is listed");
-        RedisOpcodeAndArgs { operation, args: words.collect() }
+        RedisCall { operation, args: words.collect() }
     };
     let calls: Vec<_> = commands.iter().map(call).collect();
     let run = LogCommand::Write(WriteRequest::batch(

@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Slot, SlotMapEpoch};
 use steadfast_state::commands::{self, CommandSpec, OPERATIONS};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -34,12 +34,12 @@ pub(super) const FILLS: [&[&str]; 8] = [
 ];
 
 /// Makes calls that a client could make, several of each operation whose name begins like this.
-pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisOpcodeAndArgs> {
+pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisCall> {
     let mut calls = Vec::new();
     let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name));
     for (number, operation) in operations {
         let before = calls.len();
-        let tried = (0..2_000).map(|_| RedisOpcodeAndArgs { operation: number, args: random_args(operation, random) });
+        let tried = (0..2_000).map(|_| RedisCall { operation: number, args: random_args(operation, random) });
         calls.extend(tried.filter(|call| commands::validate_call(call, ReleaseVersion::LATEST).is_ok()).take(10));
         // These need a dump payload.
         let is_met = before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
@@ -95,7 +95,7 @@ fn random_arg(place: &'static str, random: &mut StdRng) -> &'static str {
     choices.choose(random).expect("there are some")
 }
 
-fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisOpcodeAndArgs]) -> TimestampedLogCommands {
+fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> TimestampedLogCommands {
     let count = random.random_range(0..4);
     let calls: Vec<_> = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
     let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
@@ -168,15 +168,15 @@ pub(super) fn state_filled_by(commands: &[&'static str]) -> ShardStateMachine {
 }
 
 /// Returns the call of a command, with `key` in the place of `_`.
-pub(super) fn call_for_key(command: &str, key: &str) -> RedisOpcodeAndArgs {
+pub(super) fn call_for_key(command: &str, key: &str) -> RedisCall {
     let mut words = command.split(' ').map(|arg| if arg == "_" { key } else { arg });
     let name = words.next().expect("it has a name");
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-    RedisOpcodeAndArgs { operation, args: words.map(|arg| arg.to_owned().into()).collect() }
+    RedisCall { operation, args: words.map(|arg| arg.to_owned().into()).collect() }
 }
 
 /// Returns the state after a call, and the call's error or else an empty text.
-pub(super) fn run_call(state: &ShardStateMachine, call: &RedisOpcodeAndArgs) -> (ShardStateMachine, String) {
+pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardStateMachine, String) {
     let (mut state, calls) = (state.clone(), vec![call.clone()]);
     let options = BatchExecutionContext { output_bytes_max: 1 << 10, visits_max: 100, ..Default::default() };
     let batch = WriteRequest::batch(Vec::new(), calls, options);
@@ -192,7 +192,7 @@ pub(super) fn run_call(state: &ShardStateMachine, call: &RedisOpcodeAndArgs) -> 
 fn cache_fill_lease_on_a_missing_key_survives_a_snapshot() {
     let run = |state: &mut ShardStateMachine, stamp: u64| {
         let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
-        let calls = vec![RedisOpcodeAndArgs { operation, args: vec!["a".into(), "5000".into()] }];
+        let calls = vec![RedisCall { operation, args: vec!["a".into(), "5000".into()] }];
         let options = BatchExecutionContext { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         let commands = vec![LogCommand::Write(batch)];

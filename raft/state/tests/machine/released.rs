@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, Encode, limits};
 use steadfast_state::commands;
-use steadfast_state::entry::call::RedisOpcodeAndArgs;
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::request::{
     BatchExecutionContext, Condition, Predicate, SingleTxnOrBatchMode, WriteRequest,
 };
@@ -50,7 +50,7 @@ fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
 }
 
 /// Returns a batch that gives a call's keys a type that suits it, makes the call, and writes once more.
-fn batch_around_call(call: RedisOpcodeAndArgs, states: &[ShardStateMachine], random: &mut StdRng) -> WriteRequest {
+fn batch_around_call(call: RedisCall, states: &[ShardStateMachine], random: &mut StdRng) -> WriteRequest {
     let suits = |at: &usize| !run_call(&states[*at], &call).1.starts_with("WRONGTYPE");
     let suitable: Vec<_> = (1..FILLS.len()).filter(suits).collect();
     let commands = suitable.choose(random).map_or(&[][..], |at| FILLS[*at]);

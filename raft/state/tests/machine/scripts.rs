@@ -38,7 +38,7 @@ use steadfast_codec::types::{
     SlotMapEpoch, TtlMs,
 };
 use steadfast_state::commands::{self, CommandSpec};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementResult, IncrementTtlPolicy};
 use steadfast_state::entry::membership::{
     MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange,
@@ -191,7 +191,7 @@ impl GoldenScriptRunner {
         while let Some(arg) = args.next_pos() {
             words.push(Bytes::copy_from_slice(arg.as_bytes()));
         }
-        let call = RedisOpcodeAndArgs { operation, args: words };
+        let call = RedisCall { operation, args: words };
         if let Err(failure) = commands::validate_call(&call, ReleaseVersion::LATEST) {
             return Ok(format!("refused: {failure}"));
         }

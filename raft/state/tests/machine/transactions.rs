@@ -1,7 +1,7 @@
 //! Transactions and scripts stop at limits, and `WATCH` sees every change.
 
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -51,8 +51,8 @@ pub(super) fn apply_batch(
 }
 
 fn eval_call(text: &str) -> KeyCommand {
-    let RedisOpcodeAndArgs { operation, .. } = call_for_key("EVAL", "");
-    KeyCommand::Call(RedisOpcodeAndArgs { operation, args: vec![text.to_owned().into(), "0".into()] })
+    let RedisCall { operation, .. } = call_for_key("EVAL", "");
+    KeyCommand::Call(RedisCall { operation, args: vec![text.to_owned().into(), "0".into()] })
 }
 
 /// Returns a state in which each command of [`OVER_LIMITS`] exceeds one.

@@ -15,7 +15,7 @@ use steadfast_codec::types::{Key, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
-use steadfast_state::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -296,7 +296,7 @@ impl ImportItems {
     }
 
     /// Returns a command that adds items from `start` on to a key, and the index of the next item.
-    fn build_add_call(&self, node: &Node, key: &Key, start: usize) -> (RedisOpcodeAndArgs, usize) {
+    fn build_add_call(&self, node: &Node, key: &Key, start: usize) -> (RedisCall, usize) {
         let end_of = |index: usize| self.deadlines_ms.get(index).copied().unwrap_or(0);
         let (end, mut next, mut bytes) = (end_of(start), start + 1, self.item_bytes(start));
         while next < self.len().min(start + COMMAND_ARGS_MAX / self.args_per_item())
@@ -373,7 +373,7 @@ pub(super) async fn store_collection(
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse_call(name, words).expect("these words are its own");
     // Revision 0 stands for a missing key.
-    let batch = |revision: Option<Revision>, calls: Vec<RedisOpcodeAndArgs>| {
+    let batch = |revision: Option<Revision>, calls: Vec<RedisCall>| {
         let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
         let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
         WriteRequest::batch(Vec::from_iter(condition), calls, BatchExecutionContext::default())

@@ -1,14 +1,14 @@
 //! Creating Bloom filters, and adding to them.
 //!
-//! Commands that add are [`CommandParserByKind::Copy`]: a short item may allocate a whole block.
+//! Commands that add are [`CommandHandler::Copy`]: a short item may allocate a whole block.
 
 use steadfast_codec::types::{Key, Value};
 
 use super::get::NOT_FOUND;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -22,8 +22,8 @@ pub(crate) const BF_RESERVE: CommandSpec = CommandSpec {
     summary: "Creates an empty Bloom filter.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, hashes, capacity) = (args.next_key()?, parse_error_rate_as_hash_count(args)?, parse_capacity(args)?);
         let (mut factor, mut scales) = (None, true);
         while let Some(option) = args.next_word_uppercased() {
@@ -52,8 +52,8 @@ pub(crate) const BF_ADD: CommandSpec = CommandSpec {
     summary: "Adds an item to a Bloom filter and returns whether it is new.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Copy(|args| {
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Copy(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |filter: &mut Bloom| {
@@ -70,8 +70,8 @@ pub(crate) const BF_MADD: CommandSpec = CommandSpec {
     summary: "Adds items to a Bloom filter and returns whether each is new.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| {
         Ok(build_bloom_add_command(args.next_key()?, Some(BloomHeader::DEFAULT), args.remaining_values()?))
     }),
 };
@@ -80,7 +80,7 @@ pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
     name: "BF.INSERT",
     synopsis: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
     summary: "Like BF.MADD, but creates a missing filter with these parameters.",
-    handler: CommandParserByKind::Copy(|args| {
+    handler: CommandHandler::Copy(|args| {
         let key = args.next_key()?;
         let (mut header, mut creates, mut scales) = (BloomHeader::DEFAULT, true, true);
         loop {
@@ -105,7 +105,7 @@ pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
 pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
     name: "BF.LOAD",
     summary: "Restores a Bloom filter from the output of ITEMS, in order.",
-    handler: CommandParserByKind::Write(|args| {
+    handler: CommandHandler::Write(|args| {
         let (key, records) = (args.next_key()?, args.remaining_values()?);
         if !records.iter().all(|record| is_valid_record(record.as_bytes())) {
             return Err("an item is not part of a Bloom filter, as ITEMS returns them".into());

@@ -2,8 +2,8 @@
 
 use steadfast_codec::types::Value;
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::bloom::Bloom;
@@ -25,8 +25,8 @@ pub(crate) const BF_EXISTS: CommandSpec = CommandSpec {
     summary: "Returns 1 if an item was probably added to a Bloom filter, and 0 if it certainly was not.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| Ok(exists_reply(view.get_typed(&key)?, &item))))
     }),
@@ -36,7 +36,7 @@ pub(crate) const BF_MEXISTS: CommandSpec = CommandSpec {
     name: "BF.MEXISTS",
     synopsis: "key item [item ...]",
     summary: "Like BF.EXISTS, for multiple items.",
-    handler: CommandParserByKind::Read(|args| {
+    handler: CommandHandler::Read(|args| {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let filter = view.get_typed(&key)?;
@@ -52,8 +52,8 @@ pub(crate) const BF_CARD: CommandSpec = CommandSpec {
     summary: "Returns the number of unique items added to a Bloom filter.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             Ok(integer_reply(view.get_typed::<Bloom>(&key)?.map_or(0, |filter| filter.header().items)))
@@ -67,8 +67,8 @@ pub(crate) const BF_INFO: CommandSpec = CommandSpec {
     summary: "Returns a Bloom filter's capacity, allocated bytes, sub-filters, items and expansion rate, or one of them.",
     category: AclCategory::Bloom,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         let field = args.next_word_uppercased().map(|option| FIELDS.iter().position(|it| it.0 == option));
         let field = field.map(|at| at.ok_or("Invalid information value")).transpose()?;

@@ -7,9 +7,9 @@ use steadfast_codec::types::{LogTime, Value};
 
 use super::HashReadView;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, RedisArgParser, SECOND_MS, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::ExpireCondition;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
@@ -21,15 +21,15 @@ pub(crate) const HEXPIRE: CommandSpec = CommandSpec {
     summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::In)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::In)),
 };
 
 pub(crate) const HPEXPIRE: CommandSpec = CommandSpec {
     name: "HPEXPIRE",
     synopsis: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, in milliseconds.",
-    handler: CommandParserByKind::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::In)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::In)),
     ..HEXPIRE
 };
 
@@ -37,7 +37,7 @@ pub(crate) const HEXPIREAT: CommandSpec = CommandSpec {
     name: "HEXPIREAT",
     synopsis: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, with a Unix time in seconds.",
-    handler: CommandParserByKind::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::At)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::At)),
     ..HEXPIRE
 };
 
@@ -45,7 +45,7 @@ pub(crate) const HPEXPIREAT: CommandSpec = CommandSpec {
     name: "HPEXPIREAT",
     synopsis: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIREAT, in milliseconds.",
-    handler: CommandParserByKind::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::At)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::At)),
     ..HEXPIREAT
 };
 
@@ -55,8 +55,8 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
     summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -76,28 +76,28 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
 pub(crate) const HTTL: CommandSpec = CommandSpec {
     name: "HTTL",
     summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
-    handler: CommandParserByKind::Read(|args| parse_httl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
+    handler: CommandHandler::Read(|args| parse_httl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
     ..HPERSIST
 };
 
 pub(crate) const HPTTL: CommandSpec = CommandSpec {
     name: "HPTTL",
     summary: "Like HTTL, in milliseconds.",
-    handler: CommandParserByKind::Read(|args| parse_httl(args, u64::saturating_sub)),
+    handler: CommandHandler::Read(|args| parse_httl(args, u64::saturating_sub)),
     ..HTTL
 };
 
 pub(crate) const HEXPIRETIME: CommandSpec = CommandSpec {
     name: "HEXPIRETIME",
     summary: "Returns the expiry of hash fields as a Unix time in seconds: -1 if none, -2 if missing.",
-    handler: CommandParserByKind::Read(|args| parse_httl(args, |end, _now| end.div_ceil(1_000))),
+    handler: CommandHandler::Read(|args| parse_httl(args, |end, _now| end.div_ceil(1_000))),
     ..HPERSIST
 };
 
 pub(crate) const HPEXPIRETIME: CommandSpec = CommandSpec {
     name: "HPEXPIRETIME",
     summary: "Like HEXPIRETIME, in milliseconds.",
-    handler: CommandParserByKind::Read(|args| parse_httl(args, |end, _now| end)),
+    handler: CommandHandler::Read(|args| parse_httl(args, |end, _now| end)),
     ..HEXPIRETIME
 };
 
@@ -107,8 +107,8 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
     summary: "Returns the values of hash fields and sets their expiry.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Names)?);
         Ok(Box::new(move |edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
@@ -130,7 +130,7 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
 pub(crate) const HGETDEL: CommandSpec = CommandSpec {
     name: "HGETDEL",
     summary: "Returns the values of hash fields and deletes them.",
-    handler: CommandParserByKind::Write(|args| {
+    handler: CommandHandler::Write(|args| {
         let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
         Ok(Box::new(move |edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
@@ -160,8 +160,8 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
     summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Pairs)?);
         Ok(Box::new(move |edit| {
             let (now, (pairs, _)) = (edit.now(), asked.fields.as_chunks());

@@ -4,9 +4,9 @@ use steadfast_codec::types::Key;
 
 use super::HashReadView;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::scan::ScannedCollection;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, scan};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
@@ -22,8 +22,8 @@ pub(crate) const HGET: CommandSpec = CommandSpec {
     summary: "Returns the value of a hash field.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
@@ -38,8 +38,8 @@ pub(crate) const HMGET: CommandSpec = CommandSpec {
     summary: "Returns the values of multiple hash fields.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Read(|args| {
         let (key, fields) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
@@ -58,8 +58,8 @@ pub(crate) const HGETALL: CommandSpec = CommandSpec {
     summary: "Returns all fields and values of a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
@@ -78,8 +78,8 @@ pub(crate) const HKEYS: CommandSpec = CommandSpec {
     summary: "Returns all field names of a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.name)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.name)),
 };
 
 pub(crate) const HVALS: CommandSpec = CommandSpec {
@@ -88,8 +88,8 @@ pub(crate) const HVALS: CommandSpec = CommandSpec {
     summary: "Returns all values of a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.value)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.value)),
 };
 
 pub(crate) const HLEN: CommandSpec = CommandSpec {
@@ -98,8 +98,8 @@ pub(crate) const HLEN: CommandSpec = CommandSpec {
     summary: "Returns the number of fields in a hash.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             Ok(RedisReply::from_count(HashReadView::find(view, &key)?.map_or(0, HashReadView::live_count)))
@@ -110,8 +110,8 @@ pub(crate) const HLEN: CommandSpec = CommandSpec {
 pub(crate) const HEXISTS: CommandSpec = CommandSpec {
     name: "HEXISTS",
     summary: "Returns whether a hash has a field.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
@@ -125,8 +125,8 @@ pub(crate) const HEXISTS: CommandSpec = CommandSpec {
 pub(crate) const HSTRLEN: CommandSpec = CommandSpec {
     name: "HSTRLEN",
     summary: "Returns the length of a hash field's value.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
@@ -143,8 +143,8 @@ pub(crate) const HRANDFIELD: CommandSpec = CommandSpec {
     summary: "Returns random fields of a hash. A negative count allows duplicates.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::UNBOUNDED,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::UNBOUNDED,
+    handler: CommandHandler::Read(|args| {
         scan::parse_random_member(args, "WITHVALUES", find_hash_for_scan, |pair| {
             RedisReply::Bytes(pair.value.to_bytes())
         })
@@ -157,8 +157,8 @@ pub(crate) const HSCAN: CommandSpec = CommandSpec {
     summary: "Iterates over a hash. The cursor starts and ends at 0.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         scan::parse_collection_scan(args, find_hash_for_scan, |pair| Some(RedisReply::Bytes(pair.value.to_bytes())))
     }),
 };

@@ -3,9 +3,9 @@
 use steadfast_codec::types::Value;
 
 use crate::commands::args::{RedisArgParser, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -18,14 +18,14 @@ pub(crate) const HSET: CommandSpec = CommandSpec {
     summary: "Sets hash fields and returns the number added.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_hset(args, RedisReply::from_count)),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_hset(args, RedisReply::from_count)),
 };
 
 pub(crate) const HMSET: CommandSpec = CommandSpec {
     name: "HMSET",
     summary: "Sets hash fields.",
-    handler: CommandParserByKind::Write(|args| parse_hset(args, |_new| RedisReply::Done)),
+    handler: CommandHandler::Write(|args| parse_hset(args, |_new| RedisReply::Done)),
     ..HSET
 };
 
@@ -35,8 +35,8 @@ pub(crate) const HSETNX: CommandSpec = CommandSpec {
     summary: "Sets a hash field only if it does not exist.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, field, value) = (args.next_key()?, args.next_value()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -55,8 +55,8 @@ pub(crate) const HDEL: CommandSpec = CommandSpec {
     summary: "Deletes hash fields and returns the number deleted.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, fields) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -74,8 +74,8 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
     summary: "Increments a hash field by an integer.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, field, by) = (args.next_key()?, args.next_value()?, args.next_integer()?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
@@ -97,8 +97,8 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
 pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
     name: "HINCRBYFLOAT",
     summary: "Increments a hash field by a floating-point number.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, field, by) = (args.next_key()?, args.next_value()?, args.next_value()?);
         if parse_long_double(by.as_bytes())?.is_infinite() {
             return Err("value is NaN or Infinity".into());

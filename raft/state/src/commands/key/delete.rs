@@ -4,8 +4,8 @@ use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, check_reply_size};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, check_reply_size};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -17,8 +17,8 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
-    cost: CommandWorkAndReplyCost::UNBOUNDED,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::UNBOUNDED,
+    handler: CommandHandler::Write(|args| {
         let prefix = args.next_bytes()?.clone();
         let count = usize::try_from(args.next_integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
         let takes_all = match args.next_word_uppercased().as_deref() {
@@ -49,8 +49,8 @@ pub(crate) const DEL: CommandSpec = CommandSpec {
     summary: "Deletes keys and returns the number deleted.",
     category: AclCategory::Keyspace,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |edit| {
             let deleted = keys.iter().filter(|key| edit.remove(key)).count();

@@ -1,7 +1,7 @@
 //! Existence and types of keys.
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -11,8 +11,8 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
     category: AclCategory::Keyspace,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
             let there = keys.iter().filter(|key| view.get(key).is_some()).count();
@@ -28,14 +28,14 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     summary: "Returns the number of keys.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|_args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|_args| {
         Ok(Box::new(|view| Ok(RedisReply::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
     }),
 };
 
 /// An alias.
-pub(crate) const TOUCH: CommandSpec = CommandSpec { name: "TOUCH", cost: CommandWorkAndReplyCost::KEYS, ..EXISTS };
+pub(crate) const TOUCH: CommandSpec = CommandSpec { name: "TOUCH", cost: CommandCost::KEYS, ..EXISTS };
 
 /// Returns a random key. The caller supplies the random number, because replicas must agree.
 pub const RANDOMKEY: CommandSpec = CommandSpec {
@@ -44,8 +44,8 @@ pub const RANDOMKEY: CommandSpec = CommandSpec {
     summary: "Returns a random key.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let number = args.next_integer()?.cast_unsigned();
         Ok(Box::new(move |view| {
             let key = view.random_key(number).map(|stored| stored.to_key().into_bytes());
@@ -60,8 +60,8 @@ pub(crate) const TYPE: CommandSpec = CommandSpec {
     summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let of = view.get(&key).map_or("none", |stored| stored.kind().name());

@@ -3,8 +3,8 @@
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, truncate_for_error};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::KeyspaceWriteView;
@@ -16,8 +16,8 @@ pub(crate) const EXPIRE: CommandSpec = CommandSpec {
     summary: "Sets a key's TTL in seconds.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::In)),
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::In)),
 };
 
 pub(crate) const PEXPIRE: CommandSpec = CommandSpec {
@@ -26,8 +26,8 @@ pub(crate) const PEXPIRE: CommandSpec = CommandSpec {
     summary: "Sets a key's TTL in milliseconds.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::In)),
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::In)),
 };
 
 pub(crate) const EXPIREAT: CommandSpec = CommandSpec {
@@ -36,15 +36,15 @@ pub(crate) const EXPIREAT: CommandSpec = CommandSpec {
     summary: "Sets a key's expiry as a Unix time.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::At)),
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::At)),
 };
 
 pub(crate) const PEXPIREAT: CommandSpec = CommandSpec {
     name: "PEXPIREAT",
     synopsis: "key unix-time-milliseconds [NX|XX|GT|LT]",
     summary: "Like EXPIREAT, in milliseconds.",
-    handler: CommandParserByKind::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::At)),
+    handler: CommandHandler::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::At)),
     ..EXPIREAT
 };
 

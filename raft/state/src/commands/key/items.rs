@@ -1,7 +1,7 @@
 //! `ITEMS`: paging through any collection, for exports.
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, number};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, number};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::collection::Collection;
@@ -15,8 +15,8 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
     summary: "Iterates over a collection. Returns its type, revision, next cursor, a page of elements, and any hash field expiries. The cursor starts and ends at 0.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, place, count) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         let (place, count) = (place.max(0).cast_unsigned(), usize::try_from(count).unwrap_or(1));
         Ok(Box::new(move |view| {

@@ -9,8 +9,8 @@
 use steadfast_codec::limits;
 use steadfast_codec::types::TtlMs;
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -20,8 +20,8 @@ pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let ms = u64::try_from(args.next_integer()?).unwrap_or(0);
         if !(1..=limits::LEASE_MS_MAX).contains(&ms) {

@@ -1,8 +1,8 @@
 //! A key's encoding and memory usage.
 
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::keyspace::accounted_bytes;
 use crate::keyspace::stored::StoredKeyValue;
@@ -23,8 +23,8 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SECOND,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let what = args.next_subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
         let key = args.next_key()?;
         match what {
@@ -49,8 +49,8 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
     summary: "Returns the memory usage of a key in bytes.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SECOND,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         args.next_subcommand(&[("USAGE", "key [SAMPLES count]")])?;
         let key = args.next_key()?;
         while let Some(option) = args.next_word_uppercased() {

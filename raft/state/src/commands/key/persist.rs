@@ -1,8 +1,8 @@
 //! `PERSIST`: removing a TTL.
 
 use super::expire::set_deadline;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -12,8 +12,8 @@ pub(crate) const PERSIST: CommandSpec = CommandSpec {
     summary: "Removes a key's TTL.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::STRINGS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |edit| {
             let expires = edit.get(&key).is_some_and(|stored| stored.deadline().is_some());

@@ -3,8 +3,8 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{SYNTAX_ERROR, check_db_index};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -16,8 +16,8 @@ pub(crate) const RENAME: CommandSpec = CommandSpec {
     summary: "Renames a key, overwriting the destination.",
     category: AclCategory::Keyspace,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
         Ok(Box::new(move |edit| rename_key(edit, &from, &to, true).map(|_moved| RedisReply::Done)))
     }),
@@ -26,8 +26,8 @@ pub(crate) const RENAME: CommandSpec = CommandSpec {
 pub(crate) const RENAMENX: CommandSpec = CommandSpec {
     name: "RENAMENX",
     summary: "Renames a key only if the destination does not exist.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
         Ok(Box::new(move |edit| Ok(RedisReply::Integer(rename_key(edit, &from, &to, false)?.into()))))
     }),
@@ -40,8 +40,8 @@ pub(crate) const COPY: CommandSpec = CommandSpec {
     summary: "Copies a key. Overwrites the destination only with REPLACE.",
     category: AclCategory::Keyspace,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
         let mut replace = false;
         while let Some(option) = args.next_word_uppercased() {

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, Slot};
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::hash::HashReadView;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
-use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -30,8 +30,8 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
     summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SORTED,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| {
         let mut sort = SortArgs::parse(args, true)?;
         let destination = sort.destination.take();
         Ok(Box::new(move |edit| {
@@ -52,8 +52,8 @@ pub(crate) const SORT_RO: CommandSpec = CommandSpec {
     name: "SORT_RO",
     synopsis: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
     summary: "Read-only variant of SORT.",
-    cost: CommandWorkAndReplyCost::UNBOUNDED.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::UNBOUNDED.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let sort = SortArgs::parse(args, false)?;
         Ok(Box::new(move |view| sort.build_reply(view)))
     }),
@@ -84,7 +84,7 @@ pub(crate) fn option_keys(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
 }
 
 /// Turns a call that stores nothing into a read, which needs no log entry.
-pub fn to_sort_ro_unless_store(mut call: RedisOpcodeAndArgs) -> RedisOpcodeAndArgs {
+pub fn to_sort_ro_unless_store(mut call: RedisCall) -> RedisCall {
     let is_sort = CommandSpec::by_number(call.operation).is_some_and(|it| it.name == SORT.name);
     if is_sort && by_get_store_options(&call.args).all(|(option, _)| option != b"STORE") {
         call.operation = CommandSpec::by_name(SORT_RO.name.as_bytes()).expect("it is listed").0;

@@ -3,8 +3,8 @@
 use steadfast_codec::types::LogTime;
 
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -18,14 +18,14 @@ pub(crate) const TTL: CommandSpec = CommandSpec {
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, now| round_to_seconds(deadline - now))),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| round_to_seconds(deadline - now))),
 };
 
 pub(crate) const PTTL: CommandSpec = CommandSpec {
     name: "PTTL",
     summary: "Like TTL, in milliseconds.",
-    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, now| deadline - now)),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| deadline - now)),
     ..TTL
 };
 
@@ -35,14 +35,14 @@ pub(crate) const EXPIRETIME: CommandSpec = CommandSpec {
     summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, _now| round_to_seconds(deadline))),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, _now| round_to_seconds(deadline))),
 };
 
 pub(crate) const PEXPIRETIME: CommandSpec = CommandSpec {
     name: "PEXPIRETIME",
     summary: "Like EXPIRETIME, in milliseconds.",
-    handler: CommandParserByKind::Read(|args| parse_ttl(args, |deadline, _now| deadline)),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, _now| deadline)),
     ..EXPIRETIME
 };
 

@@ -1,8 +1,8 @@
 //! Changing lists elsewhere than at their ends.
 
 use crate::commands::args::{SYNTAX_ERROR, resolve_index_range};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::list::List;
@@ -13,8 +13,8 @@ pub(crate) const LSET: CommandSpec = CommandSpec {
     summary: "Sets a list element by index; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, at, item) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             if edit.get_typed::<List>(&key)?.is_none() {
@@ -35,8 +35,8 @@ pub(crate) const LINSERT: CommandSpec = CommandSpec {
     summary: "Inserts an element before or after a pivot. Returns the list's length, or -1 if the pivot is missing.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let behind = match args.next_word_uppercased().as_deref() {
             Some("BEFORE") => 0,
@@ -71,8 +71,8 @@ pub(crate) const LREM: CommandSpec = CommandSpec {
     summary: "Removes up to count matching elements from a list: from the tail if negative, all if 0. Returns the number removed.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, count, item) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let mut visits = edit.visit_budget();
@@ -104,8 +104,8 @@ pub(crate) const LTRIM: CommandSpec = CommandSpec {
     summary: "Trims a list to an inclusive index range; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |list: &mut List| {

@@ -1,8 +1,8 @@
 //! Reading lists.
 
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, resolve_index_range};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -14,8 +14,8 @@ pub(crate) const LLEN: CommandSpec = CommandSpec {
     summary: "Returns the length of a list.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<List>(&key)?.map_or(0, |list| list.len())))))
     }),
@@ -27,8 +27,8 @@ pub(crate) const LINDEX: CommandSpec = CommandSpec {
     summary: "Returns a list element by index; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, at) = (args.next_key()?, args.next_integer()?);
         Ok(Box::new(move |view| {
             let list = view.get_typed::<List>(&key)?;
@@ -44,8 +44,8 @@ pub(crate) const LRANGE: CommandSpec = CommandSpec {
     summary: "Returns the list elements in an inclusive index range; -1 is the last.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         Ok(Box::new(move |view| {
             let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
@@ -62,8 +62,8 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
     summary: "Returns the indexes of matching list elements.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let (key, wanted) = (args.next_key()?, args.next_value()?);
         let (mut rank, mut count, mut looked_max) = (1, None, 0);
         while let Some(option) = args.next_word_uppercased() {

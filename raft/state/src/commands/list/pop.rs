@@ -3,9 +3,9 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -19,14 +19,14 @@ pub(crate) const LPOP: CommandSpec = CommandSpec {
     summary: "Removes and returns the first elements of a list.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::POP.value_reply(),
-    handler: CommandParserByKind::Write(|args| parse_pop(args, ListEnd::Left)),
+    cost: CommandCost::POP.value_reply(),
+    handler: CommandHandler::Write(|args| parse_pop(args, ListEnd::Left)),
 };
 
 pub(crate) const RPOP: CommandSpec = CommandSpec {
     name: "RPOP",
     summary: "Removes and returns the last elements of a list.",
-    handler: CommandParserByKind::Write(|args| parse_pop(args, ListEnd::Right)),
+    handler: CommandHandler::Write(|args| parse_pop(args, ListEnd::Right)),
     ..LPOP
 };
 
@@ -36,8 +36,8 @@ pub(crate) const LMPOP: CommandSpec = CommandSpec {
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
     category: AclCategory::List,
     keys: KeySpec::COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(parse_lmpop),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(parse_lmpop),
 };
 
 pub(crate) const BLPOP: CommandSpec = CommandSpec {
@@ -46,14 +46,14 @@ pub(crate) const BLPOP: CommandSpec = CommandSpec {
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
     category: AclCategory::List,
     keys: KeySpec::ALL_BUT_LAST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Write(|args| parse_blocking_pop(args, ListEnd::Left)),
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Left)),
 };
 
 pub(crate) const BRPOP: CommandSpec = CommandSpec {
     name: "BRPOP",
     summary: "Like BLPOP, from the tail.",
-    handler: CommandParserByKind::Write(|args| parse_blocking_pop(args, ListEnd::Right)),
+    handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Right)),
     ..BLPOP
 };
 
@@ -63,8 +63,8 @@ pub(crate) const BLMPOP: CommandSpec = CommandSpec {
     summary: "Blocking variant of LMPOP.",
     category: AclCategory::List,
     keys: KeySpec::COUNTED_BY_SECOND,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let timeout = args.next_bytes()?;
         let pop = parse_lmpop(args)?;
         parse_block_timeout(timeout)?;
@@ -78,16 +78,16 @@ pub(crate) const LMOVE: CommandSpec = CommandSpec {
     summary: "Pops an element from one list, pushes it to another, and returns it.",
     category: AclCategory::List,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
-    handler: CommandParserByKind::Write(parse_lmove),
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Write(parse_lmove),
 };
 
 pub(crate) const BLMOVE: CommandSpec = CommandSpec {
     name: "BLMOVE",
     synopsis: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
     summary: "Blocking variant of LMOVE.",
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Write(|args| {
         let moves = parse_lmove(args)?;
         parse_block_timeout(args.next_bytes()?)?;
         Ok(moves)
@@ -101,16 +101,16 @@ pub(crate) const RPOPLPUSH: CommandSpec = CommandSpec {
     summary: "Moves the tail of one list to the head of another, and returns it.",
     category: AclCategory::List,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
-    handler: CommandParserByKind::Write(parse_rpoplpush),
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Write(parse_rpoplpush),
 };
 
 pub(crate) const BRPOPLPUSH: CommandSpec = CommandSpec {
     name: "BRPOPLPUSH",
     synopsis: "source destination timeout",
     summary: "Blocking variant of RPOPLPUSH.",
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Write(|args| {
         let moves = parse_rpoplpush(args)?;
         parse_block_timeout(args.next_bytes()?)?;
         Ok(moves)

@@ -1,8 +1,8 @@
 //! Pushing items onto lists.
 
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -14,30 +14,30 @@ pub(crate) const LPUSH: CommandSpec = CommandSpec {
     summary: "Prepends elements to a list and returns its length.",
     category: AclCategory::List,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Left, true)),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Left, true)),
 };
 
 pub(crate) const RPUSH: CommandSpec = CommandSpec {
     name: "RPUSH",
     summary: "Appends elements to a list and returns its length.",
-    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Right, true)),
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Right, true)),
     ..LPUSH
 };
 
 pub(crate) const LPUSHX: CommandSpec = CommandSpec {
     name: "LPUSHX",
     summary: "Like LPUSH, but only if the list exists.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Left, false)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Left, false)),
     ..LPUSH
 };
 
 pub(crate) const RPUSHX: CommandSpec = CommandSpec {
     name: "RPUSHX",
     summary: "Like RPUSH, but only if the list exists.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| parse_push(args, ListEnd::Right, false)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Right, false)),
     ..RPUSH
 };
 

@@ -1,7 +1,7 @@
 //! Changing sets.
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -14,8 +14,8 @@ pub(crate) const SADD: CommandSpec = CommandSpec {
     summary: "Adds members to a set and returns the number added.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let added = edit.update_collection(&key, |set: &mut Set| {
@@ -29,7 +29,7 @@ pub(crate) const SADD: CommandSpec = CommandSpec {
 pub(crate) const SREM: CommandSpec = CommandSpec {
     name: "SREM",
     summary: "Removes members from a set and returns the number removed.",
-    handler: CommandParserByKind::Write(|args| {
+    handler: CommandHandler::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let removed = edit.update_collection(&key, |set: &mut Set| {
@@ -47,8 +47,8 @@ pub(crate) const SMOVE: CommandSpec = CommandSpec {
     summary: "Moves a member from one set to another.",
     category: AclCategory::Set,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (from, to, member) = (args.next_key()?, args.next_key()?, args.next_value()?);
         let member = member.into_bytes();
         Ok(Box::new(move |edit| {
@@ -70,8 +70,8 @@ pub(crate) const SPOP: CommandSpec = CommandSpec {
     summary: "Removes and returns random members of a set.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::POP.value_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::POP.value_reply(),
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         args.expect_at_most(1)?;
         let count = args.next_optional_count()?;

@@ -3,8 +3,8 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::context::{ItemVisitBudget, ReplyBudget};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -20,21 +20,21 @@ pub(crate) const SUNION: CommandSpec = CommandSpec {
     summary: "Returns the union of sets.",
     category: AclCategory::Set,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| parse_combine(args, union)),
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| parse_combine(args, union)),
 };
 
 pub(crate) const SINTER: CommandSpec = CommandSpec {
     name: "SINTER",
     summary: "Returns the intersection of sets.",
-    handler: CommandParserByKind::Read(|args| parse_combine(args, intersection)),
+    handler: CommandHandler::Read(|args| parse_combine(args, intersection)),
     ..SUNION
 };
 
 pub(crate) const SDIFF: CommandSpec = CommandSpec {
     name: "SDIFF",
     summary: "Returns the difference between the first set and the others.",
-    handler: CommandParserByKind::Read(|args| parse_combine(args, difference)),
+    handler: CommandHandler::Read(|args| parse_combine(args, difference)),
     ..SUNION
 };
 
@@ -44,21 +44,21 @@ pub(crate) const SUNIONSTORE: CommandSpec = CommandSpec {
     summary: "Stores the union of sets and returns its size.",
     category: AclCategory::Set,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, union)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| parse_combine_store(args, union)),
 };
 
 pub(crate) const SINTERSTORE: CommandSpec = CommandSpec {
     name: "SINTERSTORE",
     summary: "Stores the intersection of sets and returns its size.",
-    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, intersection)),
+    handler: CommandHandler::Copy(|args| parse_combine_store(args, intersection)),
     ..SUNIONSTORE
 };
 
 pub(crate) const SDIFFSTORE: CommandSpec = CommandSpec {
     name: "SDIFFSTORE",
     summary: "Stores the difference of sets and returns its size.",
-    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, difference)),
+    handler: CommandHandler::Copy(|args| parse_combine_store(args, difference)),
     ..SUNIONSTORE
 };
 
@@ -68,8 +68,8 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
     summary: "Returns the size of the intersection of sets, up to a limit.",
     category: AclCategory::Set,
     keys: KeySpec::COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let too_few = Failure::invalid_argument("Number of keys can't be greater than number of args");
         let none = "numkeys should be greater than 0";
         let (keys, limit) = (args.next_counted_keys(none.into(), none.into(), too_few)?, parse_limit(args)?);

@@ -1,7 +1,7 @@
 //! Reading sets.
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, scan};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, scan};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -13,8 +13,8 @@ pub(crate) const SISMEMBER: CommandSpec = CommandSpec {
     summary: "Returns whether a set has a member.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let (key, member) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<Set>(&key)?;
@@ -28,8 +28,8 @@ pub(crate) const SMISMEMBER: CommandSpec = CommandSpec {
     name: "SMISMEMBER",
     synopsis: "key member [member ...]",
     summary: "Like SISMEMBER, for multiple members.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<Set>(&key)?;
@@ -49,8 +49,8 @@ pub(crate) const SCARD: CommandSpec = CommandSpec {
     summary: "Returns the number of members in a set.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<Set>(&key)?.map_or(0, |set| set.len())))))
     }),
@@ -62,8 +62,8 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
     summary: "Returns all members of a set.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let (set, mut room) = (view.get_typed::<Set>(&key)?, view.reply_budget());
@@ -82,8 +82,8 @@ pub(crate) const SRANDMEMBER: CommandSpec = CommandSpec {
     summary: "Returns random members of a set. A negative count allows duplicates.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::UNBOUNDED,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::UNBOUNDED,
+    handler: CommandHandler::Read(|args| {
         scan::parse_random_member(args, "", Set::find_set_for_scan, |_pair| RedisReply::Nil)
     }),
 };
@@ -94,6 +94,6 @@ pub(crate) const SSCAN: CommandSpec = CommandSpec {
     summary: "Iterates over a set. The cursor starts and ends at 0.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| scan::parse_collection_scan(args, Set::find_set_for_scan, |_pair| None)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| scan::parse_collection_scan(args, Set::find_set_for_scan, |_pair| None)),
 };

@@ -5,8 +5,8 @@ use std::ops::Range;
 use steadfast_codec::limits;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -19,8 +19,8 @@ pub(crate) const XADD: CommandSpec = CommandSpec {
     summary: "Appends an entry to a stream and returns its ID; * generates one.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(parse_xadd),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(parse_xadd),
 };
 
 pub(crate) const XTRIM: CommandSpec = CommandSpec {
@@ -29,8 +29,8 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
     summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         if args.remaining() < 2 {
             return Err(args.arity_error());
@@ -59,8 +59,8 @@ pub(crate) const XDEL: CommandSpec = CommandSpec {
     summary: "Deletes stream entries and returns the number deleted.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, ids) = (args.next_key()?, parse_ids(args)?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
@@ -77,8 +77,8 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
     summary: "Sets a stream's last ID. New entries get greater IDs.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, last) = (args.next_key()?, StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?);
         let (mut added, mut deleted) = (None, None);
         while let Some(option) = args.next_word_uppercased() {

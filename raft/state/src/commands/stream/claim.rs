@@ -8,8 +8,8 @@ use steadfast_codec::types::{Key, LogTime};
 use super::add::parse_ids;
 use super::{no_group_error, parse_group_or_consumer_name};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -23,8 +23,8 @@ pub(crate) const XACK: CommandSpec = CommandSpec {
     summary: "Acknowledges a group's pending entries and returns their number.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, group, ids) = (args.next_key()?, parse_group_or_consumer_name(args)?, parse_ids(args)?);
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
@@ -42,8 +42,8 @@ pub(crate) const XPENDING: CommandSpec = CommandSpec {
     summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         if args.remaining() == 0 {
             return Ok(Box::new(move |view| {
@@ -61,15 +61,15 @@ pub(crate) const XCLAIM: CommandSpec = CommandSpec {
     summary: "Transfers idle pending entries to a consumer and returns them.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(parse_xclaim),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(parse_xclaim),
 };
 
 pub(crate) const XAUTOCLAIM: CommandSpec = CommandSpec {
     name: "XAUTOCLAIM",
     synopsis: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
     summary: "Like XCLAIM, scanning from an ID. Returns the next cursor, the claimed entries, and the IDs of deleted entries.",
-    handler: CommandParserByKind::Write(parse_xautoclaim),
+    handler: CommandHandler::Write(parse_xautoclaim),
     ..XCLAIM
 };
 

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 use crate::values::sequence::SequenceItemRef;
@@ -20,8 +20,8 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
     summary: "Restores a stream from the output of ITEMS.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         if !items.iter().all(|item| is_valid_record(item.as_bytes())) {
             return Err("an item is no part of a stream, as ITEMS returns them".into());

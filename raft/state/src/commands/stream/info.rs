@@ -7,8 +7,8 @@ use super::claim::integer_reply;
 use super::manage::no_such_group;
 use super::parse_group_or_consumer_name;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -24,8 +24,8 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
     summary: "Describes a stream, its groups, or a group's consumers.",
     category: AclCategory::Stream,
     keys: KeySpec::SECOND,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let what =
             args.next_subcommand(&[("STREAM", "key [option ...]"), ("GROUPS", "key"), ("CONSUMERS", "key group")])?;
         let key = args.next_key()?;

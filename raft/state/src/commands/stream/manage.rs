@@ -5,8 +5,8 @@ use steadfast_codec::types::Key;
 
 use super::parse_group_or_consumer_name;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
@@ -21,8 +21,8 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
     category: AclCategory::Stream,
     keys: KeySpec::SECOND,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let what = args.next_subcommand(&[
             ("CREATE", "key group id [option ...]"),
             ("SETID", "key group id [option ...]"),

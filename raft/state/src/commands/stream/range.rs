@@ -1,8 +1,8 @@
 //! Reading the entries of a stream.
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -15,8 +15,8 @@ pub(crate) const XLEN: CommandSpec = CommandSpec {
     summary: "Returns the number of entries in a stream.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<Stream>(&key)?.map_or(0, Stream::len)))))
     }),
@@ -28,15 +28,15 @@ pub(crate) const XRANGE: CommandSpec = CommandSpec {
     summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_xrange(args, false)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_xrange(args, false)),
 };
 
 pub(crate) const XREVRANGE: CommandSpec = CommandSpec {
     name: "XREVRANGE",
     synopsis: "key end start [COUNT count]",
     summary: "Like XRANGE, in reverse order.",
-    handler: CommandParserByKind::Read(|args| parse_xrange(args, true)),
+    handler: CommandHandler::Read(|args| parse_xrange(args, true)),
     ..XRANGE
 };
 

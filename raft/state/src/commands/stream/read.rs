@@ -10,8 +10,8 @@ use steadfast_codec::types::{Key, LogTime};
 
 use super::{no_group_error, parse_group_or_consumer_name};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -28,8 +28,8 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
     summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
     category: AclCategory::Stream,
     keys: KeySpec::AFTER_STREAMS,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let XreadArgs { count, streams, .. } = XreadArgs::parse(args, false)?;
         Ok(Box::new(move |view| {
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget()));
@@ -53,8 +53,8 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
     summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
     category: AclCategory::Stream,
     keys: KeySpec::AFTER_STREAMS,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let asked = XreadArgs::parse(args, true)?;
         let none = "Missing GROUP option for XREADGROUP";
         let (group, consumer) = asked.group.ok_or(none)?;
@@ -81,8 +81,8 @@ pub(crate) const XUNREAD: CommandSpec = CommandSpec {
     summary: "Returns the number of entries not yet delivered to a group.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         Ok(Box::new(move |view| {
             // A key of another type has no such group either: that unblocks its consumers.

@@ -1,8 +1,8 @@
 //! Changing a part of a value.
 
 use super::{read_string_zero_padded, replace_keep_ttl};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::limit;
 use crate::permissions::AclCategory;
@@ -13,8 +13,8 @@ pub(crate) const APPEND: CommandSpec = CommandSpec {
     summary: "Appends to a string and returns its length.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, more) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let mut bytes = read_string_zero_padded(edit, &key, 0)?;
@@ -32,8 +32,8 @@ pub(crate) const SETRANGE: CommandSpec = CommandSpec {
     summary: "Overwrites a string from an offset and returns its length.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::LONGEST_STRING.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::LONGEST_STRING.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, offset, part) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         let start = usize::try_from(offset).map_err(|_negative| "offset is out of range")?;
         let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING_TOO_LONG)?;

@@ -3,8 +3,8 @@
 use super::bits::check_offset;
 use super::{read_string_zero_padded, replace_keep_ttl};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredString;
@@ -16,8 +16,8 @@ pub(crate) const BITFIELD: CommandSpec = CommandSpec {
     summary: "Gets, sets and increments integers of up to 64 bits at any offset in a string.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::LONGEST_STRING,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::LONGEST_STRING,
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let steps = parse_bitfield_ops(args)?;
         Ok(Box::new(move |edit| {
@@ -38,8 +38,8 @@ pub(crate) const BITFIELD_RO: CommandSpec = CommandSpec {
     name: "BITFIELD_RO",
     synopsis: "key [GET encoding offset [GET encoding offset ...]]",
     summary: "Read-only variant of BITFIELD.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         let steps = parse_bitfield_ops(args)?;
         if steps.iter().any(|step| !matches!(step.kind, BitfieldOpKind::Get)) {

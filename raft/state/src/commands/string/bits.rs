@@ -7,8 +7,8 @@ use steadfast_codec::types::Key;
 
 use super::{read_string_zero_padded, replace_keep_ttl, resolve_range};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
@@ -21,8 +21,8 @@ pub(crate) const GETBIT: CommandSpec = CommandSpec {
     summary: "Returns the bit at an offset.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, at) = (args.next_key()?, parse_bit_offset(args)?);
         Ok(Box::new(move |view| {
             let bit = string_bytes(view, &key)?.is_some_and(|value| is_bit_set(value, at));
@@ -37,8 +37,8 @@ pub(crate) const SETBIT: CommandSpec = CommandSpec {
     summary: "Sets the bit at an offset and returns its old value.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::LONGEST_STRING.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::LONGEST_STRING.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, at) = (args.next_key()?, parse_bit_offset(args)?);
         let bit = parse_bit(args)?;
         Ok(Box::new(move |edit| {
@@ -62,8 +62,8 @@ pub(crate) const BITCOUNT: CommandSpec = CommandSpec {
     summary: "Counts the set bits in a string.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::BIT_SCAN.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::BIT_SCAN.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         if args.remaining() == 1 {
             return Err(SYNTAX_ERROR);
@@ -93,8 +93,8 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
     summary: "Finds the first set or clear bit in a string.",
     category: AclCategory::Bitmap,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::BIT_SCAN.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::BIT_SCAN.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         let wanted = match args.next_integer()? {
             0 => false,
@@ -126,8 +126,8 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
     summary: "Stores the result of a bitwise operation and returns its length.",
     category: AclCategory::Bitmap,
     keys: KeySpec::ALL_FROM_SECOND,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let combine: fn(u8, u8) -> u8 = match args.next_word_uppercased().as_deref() {
             Some("AND") => |a, b| a & b,
             Some("OR") => |a, b| a | b,

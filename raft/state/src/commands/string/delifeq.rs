@@ -1,7 +1,7 @@
 //! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -12,8 +12,8 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
     summary: "Deletes a key if it has this value. Returns 1 if it was deleted, otherwise 0.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_bytes()?.clone());
         Ok(Box::new(move |edit| {
             let is_equal = edit.get_string(&key)?.is_some_and(|stored| value == stored.value_bytes());
@@ -26,7 +26,7 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
 mod tests {
     use crate::commands::{CommandSpec, run_call};
     use crate::context::CommandLimitsAndSeed;
-    use crate::entry::call::{RedisOpcodeAndArgs, RedisReply};
+    use crate::entry::call::{RedisCall, RedisReply};
     use crate::failure::WRONG_TYPE;
     use crate::keyspace::{AppliedKeyChanges, Keyspace};
 
@@ -45,7 +45,7 @@ mod tests {
         ] {
             let mut words = command.split(' ');
             let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
-            let call = RedisOpcodeAndArgs { operation, args: words.map(Into::into).collect() };
+            let call = RedisCall { operation, args: words.map(Into::into).collect() };
             let context = CommandLimitsAndSeed::with_default_limits(0);
             let output = run_call(&call, &mut keyspace, &mut AppliedKeyChanges::default(), context);
             assert_eq!(output, expected, "{command}");

@@ -5,8 +5,8 @@ use steadfast_codec::limits;
 
 use super::resolve_range;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
@@ -18,8 +18,8 @@ pub(crate) const GET: CommandSpec = CommandSpec {
     summary: "Returns a value.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let value = view.get_string(&key)?.map(|stored| stored.value().into_bytes());
@@ -34,8 +34,8 @@ pub(crate) const STRLEN: CommandSpec = CommandSpec {
     summary: "Returns the length of a string.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let len = view.get_string(&key)?.map_or(0, |stored| stored.value_bytes().len());
@@ -50,8 +50,8 @@ pub(crate) const GETRANGE: CommandSpec = CommandSpec {
     summary: "Returns a substring by inclusive byte offsets.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(parse_getrange),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(parse_getrange),
 };
 
 /// Its old name.
@@ -72,8 +72,8 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
     summary: "Returns the values of multiple keys; nil if missing or not a string.",
     category: AclCategory::String,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
             let mut room = limits::SCAN_PAGE_BYTES_MAX;

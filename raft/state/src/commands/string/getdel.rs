@@ -1,7 +1,7 @@
 //! `GETDEL`: read and delete.
 
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -11,8 +11,8 @@ pub(crate) const GETDEL: CommandSpec = CommandSpec {
     summary: "Returns a value and deletes its key.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |edit| {
             let value = edit.get_string(&key)?.map(|stored| stored.value().into_bytes());

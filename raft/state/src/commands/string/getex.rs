@@ -1,9 +1,9 @@
 //! `GETEX`: reads a value and renews its TTL, as a sliding session needs.
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -13,8 +13,8 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
     summary: "Returns a value and sets its key's expiry.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.value_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS.value_reply(),
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let moment = match args.next_word_uppercased().as_deref() {
             None => None,

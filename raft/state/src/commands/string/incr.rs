@@ -5,9 +5,9 @@ use steadfast_codec::types::Key;
 use super::increment::apply_increment;
 use super::replace_keep_ttl;
 use crate::commands::args::NOT_AN_INTEGER;
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::entry::increment::{IncrementCommand, IncrementError, IncrementTtlPolicy};
 use crate::keyspace::stored::StoredString;
@@ -19,8 +19,8 @@ pub(crate) const INCR: CommandSpec = CommandSpec {
     summary: "Increments an integer by one.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| Ok(build_incrby_command(args.next_key()?, 1))),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| Ok(build_incrby_command(args.next_key()?, 1))),
 };
 
 pub(crate) const DECR: CommandSpec = CommandSpec {
@@ -29,8 +29,8 @@ pub(crate) const DECR: CommandSpec = CommandSpec {
     summary: "Decrements an integer by one.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| Ok(build_incrby_command(args.next_key()?, -1))),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| Ok(build_incrby_command(args.next_key()?, -1))),
 };
 
 pub(crate) const INCRBY: CommandSpec = CommandSpec {
@@ -39,8 +39,8 @@ pub(crate) const INCRBY: CommandSpec = CommandSpec {
     summary: "Increments an integer.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| Ok(build_incrby_command(args.next_key()?, args.next_integer()?))),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| Ok(build_incrby_command(args.next_key()?, args.next_integer()?))),
 };
 
 pub(crate) const DECRBY: CommandSpec = CommandSpec {
@@ -49,8 +49,8 @@ pub(crate) const DECRBY: CommandSpec = CommandSpec {
     summary: "Decrements an integer.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, by) = (args.next_key()?, args.next_integer()?);
         Ok(build_incrby_command(key, by.checked_neg().ok_or("decrement would overflow")?))
     }),
@@ -62,8 +62,8 @@ pub(crate) const INCRBYFLOAT: CommandSpec = CommandSpec {
     summary: "Increments a floating-point number.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let (key, by) = (args.next_key()?, args.next_bytes()?.clone());
         parse_long_double(&by)?;
         Ok(Box::new(move |edit| {

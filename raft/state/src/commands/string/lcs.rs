@@ -1,8 +1,8 @@
 //! `LCS`: the longest common subsequence of two values.
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredString;
@@ -17,8 +17,8 @@ pub(crate) const LCS: CommandSpec = CommandSpec {
     summary: "Returns the longest common subsequence of two strings.",
     category: AclCategory::String,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::LCS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::LCS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let (a, b) = (args.next_key()?, args.next_key()?);
         let (mut len_alone, mut places, mut shortest, mut with_len) = (false, false, 0, false);
         while let Some(option) = args.next_word_uppercased() {

@@ -3,8 +3,8 @@
 use steadfast_codec::types::{Key, Value};
 
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -17,8 +17,8 @@ pub(crate) const SET: CommandSpec = CommandSpec {
     summary: "Stores a value.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply_if_get_option(),
-    handler: CommandParserByKind::Write(parse_set),
+    cost: CommandCost::ARGUMENTS.value_reply_if_get_option(),
+    handler: CommandHandler::Write(parse_set),
 };
 
 pub(crate) const SETNX: CommandSpec = CommandSpec {
@@ -27,8 +27,8 @@ pub(crate) const SETNX: CommandSpec = CommandSpec {
     summary: "Stores a value only if the key does not exist.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let absent = edit.get(&key).is_none();
@@ -46,8 +46,8 @@ pub(crate) const SETEX: CommandSpec = CommandSpec {
     summary: "Stores a value with a TTL in seconds.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_setex(args, SECOND_MS)),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_setex(args, SECOND_MS)),
 };
 
 pub(crate) const PSETEX: CommandSpec = CommandSpec {
@@ -56,15 +56,15 @@ pub(crate) const PSETEX: CommandSpec = CommandSpec {
     summary: "Stores a value with a TTL in milliseconds.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_setex(args, MILLISECOND_MS)),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_setex(args, MILLISECOND_MS)),
 };
 
 pub(crate) const GETSET: CommandSpec = CommandSpec {
     name: "GETSET",
     summary: "Stores a value and returns the old one.",
-    cost: CommandWorkAndReplyCost::ARGUMENTS.value_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let before = value_reply(edit, &key)?;
@@ -81,8 +81,8 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
     summary: "Atomically sets multiple keys.",
     category: AclCategory::String,
     keys: KeySpec::PAIRS,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
         Ok(Box::new(move |edit| {
             for (key, value) in &pairs {
@@ -96,7 +96,7 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
 pub(crate) const MSETNX: CommandSpec = CommandSpec {
     name: "MSETNX",
     summary: "Atomically sets multiple keys, only if none exists.",
-    handler: CommandParserByKind::Write(|args| {
+    handler: CommandHandler::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
         Ok(Box::new(move |edit| {
             let absent = pairs.iter().all(|(key, _)| edit.get(key).is_none());

@@ -4,9 +4,9 @@ use steadfast_codec::types::{Key, Value};
 
 use super::score_to_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -18,8 +18,8 @@ pub(crate) const ZADD: CommandSpec = CommandSpec {
     summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(parse_zadd),
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(parse_zadd),
 };
 
 pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
@@ -28,8 +28,8 @@ pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
     summary: "Increments the score of a sorted set member.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, by) = (args.next_key()?, parse_float(args.next_bytes()?)?);
         let member = args.next_value()?;
         Ok(Box::new(move |edit| {
@@ -48,8 +48,8 @@ pub(crate) const ZREM: CommandSpec = CommandSpec {
     summary: "Removes members from a sorted set and returns the number removed.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
             let removed = edit.update_collection(&key, |set: &mut SortedSet| {

@@ -6,10 +6,10 @@ use steadfast_codec::types::Key;
 
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::number::parse_float;
 use crate::commands::set::combine::parse_limit;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, WRONG_TYPE};
@@ -26,14 +26,14 @@ pub(crate) const ZUNION: CommandSpec = CommandSpec {
     summary: "Returns the union of sorted sets, summing scores by default.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| parse_combine(args, SetOperator::Union)),
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| parse_combine(args, SetOperator::Union)),
 };
 
 pub(crate) const ZINTER: CommandSpec = CommandSpec {
     name: "ZINTER",
     summary: "Returns the intersection of sorted sets, summing scores by default.",
-    handler: CommandParserByKind::Read(|args| parse_combine(args, SetOperator::Intersection)),
+    handler: CommandHandler::Read(|args| parse_combine(args, SetOperator::Intersection)),
     ..ZUNION
 };
 
@@ -43,8 +43,8 @@ pub(crate) const ZDIFF: CommandSpec = CommandSpec {
     summary: "Returns the difference between the first sorted set and the others.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| parse_combine(args, SetOperator::Difference)),
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| parse_combine(args, SetOperator::Difference)),
 };
 
 pub(crate) const ZUNIONSTORE: CommandSpec = CommandSpec {
@@ -53,14 +53,14 @@ pub(crate) const ZUNIONSTORE: CommandSpec = CommandSpec {
     summary: "Stores the result of ZUNION and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST_AND_COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, SetOperator::Union)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| parse_combine_store(args, SetOperator::Union)),
 };
 
 pub(crate) const ZINTERSTORE: CommandSpec = CommandSpec {
     name: "ZINTERSTORE",
     summary: "Stores the result of ZINTER and returns its size.",
-    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, SetOperator::Intersection)),
+    handler: CommandHandler::Copy(|args| parse_combine_store(args, SetOperator::Intersection)),
     ..ZUNIONSTORE
 };
 
@@ -70,8 +70,8 @@ pub(crate) const ZDIFFSTORE: CommandSpec = CommandSpec {
     summary: "Stores the result of ZDIFF and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST_AND_COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| parse_combine_store(args, SetOperator::Difference)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| parse_combine_store(args, SetOperator::Difference)),
 };
 
 pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
@@ -80,8 +80,8 @@ pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
     summary: "Returns the size of the intersection of sorted sets, up to a limit.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let (keys, limit) = (parse_numkeys_and_keys(args)?, parse_limit(args)?);
         let asked = ZsetCombineArgs::with_defaults(keys, SetOperator::Intersection);
         Ok(Box::new(move |view| {

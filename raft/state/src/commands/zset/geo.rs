@@ -20,10 +20,10 @@ use steadfast_codec::types::{Key, Value};
 
 use super::add::{ZADD, ZaddCondition, build_zadd_command};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
+use crate::commands::cost::CommandCost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, parse_float};
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
@@ -36,8 +36,8 @@ pub(crate) const GEOADD: CommandSpec = CommandSpec {
     summary: "Adds or moves members of a geospatial index. Returns the number added, or with CH changed.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         if args.remaining() < 3 {
             return Err(args.arity_error());
@@ -71,16 +71,14 @@ pub(crate) const GEOPOS: CommandSpec = CommandSpec {
     summary: "Returns the longitude and latitude of members.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
-        parse_geopos_or_geohash(args, |score| GeoPoint::from_score(score).to_reply())
-    }),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_geopos_or_geohash(args, |score| GeoPoint::from_score(score).to_reply())),
 };
 
 pub(crate) const GEOHASH: CommandSpec = CommandSpec {
     name: "GEOHASH",
     summary: "Returns the standard geohashes of members.",
-    handler: CommandParserByKind::Read(|args| {
+    handler: CommandHandler::Read(|args| {
         parse_geopos_or_geohash(args, |score| RedisReply::Bytes(GeoPoint::from_score(score).geohash().into()))
     }),
     ..GEOPOS
@@ -92,8 +90,8 @@ pub(crate) const GEODIST: CommandSpec = CommandSpec {
     summary: "Returns the distance between two members, in metres by default.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, one, other) = (args.next_key()?, args.next_value()?, args.next_value()?);
         let unit = if args.remaining() == 0 { 1.0 } else { parse_unit(args)? };
         if 0 < args.remaining() {
@@ -114,8 +112,8 @@ pub(crate) const GEOSEARCH: CommandSpec = CommandSpec {
     summary: "Returns the members within a circle or box around a point or member.",
     category: AclCategory::Geo,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         if args.remaining() < 6 {
             return Err(args.arity_error());
         }
@@ -131,8 +129,8 @@ pub(crate) const GEOSEARCHSTORE: CommandSpec = CommandSpec {
     category: AclCategory::Geo,
     keys: KeySpec::TWO,
     // The last bit of a sine differs between machines.
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Nondeterministic(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Nondeterministic(|args| {
         if args.remaining() < 7 {
             return Err(args.arity_error());
         }
@@ -194,8 +192,8 @@ const fn georadius_command_spec(
         summary,
         category: AclCategory::Geo,
         keys: KeySpec::FIRST,
-        cost: CommandWorkAndReplyCost::KEYS.with_long_search_flag(),
-        handler: CommandParserByKind::Read(parse),
+        cost: CommandCost::KEYS.with_long_search_flag(),
+        handler: CommandHandler::Read(parse),
     }
 }
 

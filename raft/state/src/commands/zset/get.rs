@@ -2,8 +2,8 @@
 
 use super::score_to_reply;
 use crate::commands::args::RedisArgParser;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, scan};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -16,8 +16,8 @@ pub(crate) const ZSCORE: CommandSpec = CommandSpec {
     summary: "Returns the score of a sorted set member.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let (key, member) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<SortedSet>(&key)?;
@@ -33,8 +33,8 @@ pub(crate) const ZMSCORE: CommandSpec = CommandSpec {
     summary: "Returns the scores of multiple sorted set members.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
             let set = view.get_typed::<SortedSet>(&key)?;
@@ -51,8 +51,8 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
     summary: "Returns the number of members in a sorted set.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS.short_reply(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             Ok(RedisReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
@@ -63,16 +63,16 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
 pub(crate) const ZRANK: CommandSpec = CommandSpec {
     name: "ZRANK",
     summary: "Returns a member's rank by ascending score.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zrank(args, |_set, rank| rank)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zrank(args, |_set, rank| rank)),
     ..ZSCORE
 };
 
 pub(crate) const ZREVRANK: CommandSpec = CommandSpec {
     name: "ZREVRANK",
     summary: "Returns a member's rank by descending score.",
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zrank(args, |set, rank| set.len() - 1 - rank)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zrank(args, |set, rank| set.len() - 1 - rank)),
     ..ZSCORE
 };
 
@@ -82,8 +82,8 @@ pub(crate) const ZRANDMEMBER: CommandSpec = CommandSpec {
     summary: "Returns random members of a sorted set. A negative count allows duplicates.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::UNBOUNDED,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::UNBOUNDED,
+    handler: CommandHandler::Read(|args| {
         scan::parse_random_member(args, "WITHSCORES", SortedSet::find_zset_for_scan, score_reply)
     }),
 };
@@ -94,8 +94,8 @@ pub(crate) const ZSCAN: CommandSpec = CommandSpec {
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         scan::parse_collection_scan(args, SortedSet::find_zset_for_scan, |pair| Some(score_reply(pair)))
     }),
 };

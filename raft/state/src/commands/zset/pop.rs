@@ -6,8 +6,8 @@ use steadfast_codec::types::Key;
 
 use super::members_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -20,14 +20,14 @@ pub(crate) const ZPOPMIN: CommandSpec = CommandSpec {
     summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::POP,
-    handler: CommandParserByKind::Write(|args| parse_zpop(args, ZsetEnd::Min)),
+    cost: CommandCost::POP,
+    handler: CommandHandler::Write(|args| parse_zpop(args, ZsetEnd::Min)),
 };
 
 pub(crate) const ZPOPMAX: CommandSpec = CommandSpec {
     name: "ZPOPMAX",
     summary: "Removes and returns the highest-scoring members of a sorted set, with their scores.",
-    handler: CommandParserByKind::Write(|args| parse_zpop(args, ZsetEnd::Max)),
+    handler: CommandHandler::Write(|args| parse_zpop(args, ZsetEnd::Max)),
     ..ZPOPMIN
 };
 
@@ -37,8 +37,8 @@ pub(crate) const ZMPOP: CommandSpec = CommandSpec {
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(parse_zmpop),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(parse_zmpop),
 };
 
 pub(crate) const BZPOPMIN: CommandSpec = CommandSpec {
@@ -47,14 +47,14 @@ pub(crate) const BZPOPMIN: CommandSpec = CommandSpec {
     summary: "Like BZPOPMAX, for the lowest score.",
     category: AclCategory::SortedSet,
     keys: KeySpec::ALL_BUT_LAST,
-    cost: CommandWorkAndReplyCost::ARGUMENTS,
-    handler: CommandParserByKind::Write(|args| parse_blocking_zpop(args, ZsetEnd::Min)),
+    cost: CommandCost::ARGUMENTS,
+    handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Min)),
 };
 
 pub(crate) const BZPOPMAX: CommandSpec = CommandSpec {
     name: "BZPOPMAX",
     summary: "Pops the highest-scoring member of the first non-empty sorted set, and returns the key, member and score. Blocks like BLPOP.",
-    handler: CommandParserByKind::Write(|args| parse_blocking_zpop(args, ZsetEnd::Max)),
+    handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Max)),
     ..BZPOPMIN
 };
 
@@ -64,8 +64,8 @@ pub(crate) const BZMPOP: CommandSpec = CommandSpec {
     summary: "Blocking variant of ZMPOP.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED_BY_SECOND,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Write(|args| {
         let timeout = args.next_bytes()?;
         let pop = parse_zmpop(args)?;
         parse_block_timeout(timeout)?;

@@ -7,8 +7,8 @@ use steadfast_codec::types::ReleaseVersion;
 use super::bound::{self, LexBound, RangeBound};
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer, resolve_index_range};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -21,8 +21,8 @@ pub(crate) const ZRANGE: CommandSpec = CommandSpec {
     summary: "Returns sorted set members in a rank, score or lexicographical range.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Any)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Any)),
 };
 
 pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
@@ -31,8 +31,8 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
     summary: "Stores the result of ZRANGE and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::TWO,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Copy(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Copy(|args| {
         let (destination, source) = (args.next_key()?, args.next_key()?);
         let range = ZrangeArgs::parse(args, ZrangeSyntax::Any)?;
         if range.with_scores {
@@ -60,8 +60,8 @@ pub(crate) const ZREVRANGE: CommandSpec = CommandSpec {
     summary: "Returns sorted set members in a rank range, in reverse order.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Ranks)),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Ranks)),
 };
 
 pub(crate) const ZRANGEBYSCORE: CommandSpec = CommandSpec {
@@ -70,15 +70,15 @@ pub(crate) const ZRANGEBYSCORE: CommandSpec = CommandSpec {
     summary: "Returns sorted set members in a score range; ( excludes a score.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: false })),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: false })),
 };
 
 pub(crate) const ZREVRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZREVRANGEBYSCORE",
     synopsis: "key max min [WITHSCORES] [LIMIT offset count]",
     summary: "Like ZRANGEBYSCORE, in reverse order.",
-    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: true })),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: true })),
     ..ZRANGEBYSCORE
 };
 
@@ -88,15 +88,15 @@ pub(crate) const ZRANGEBYLEX: CommandSpec = CommandSpec {
     summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: false })),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: false })),
 };
 
 pub(crate) const ZREVRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZREVRANGEBYLEX",
     synopsis: "key max min [LIMIT offset count]",
     summary: "Like ZRANGEBYLEX, in reverse order.",
-    handler: CommandParserByKind::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: true })),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: true })),
     ..ZRANGEBYLEX
 };
 
@@ -106,14 +106,14 @@ pub(crate) const ZCOUNT: CommandSpec = CommandSpec {
     summary: "Counts the sorted set members in a score range.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| parse_zcount(args, ZrangeSyntax::Scores { reversed: false })),
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| parse_zcount(args, ZrangeSyntax::Scores { reversed: false })),
 };
 
 pub(crate) const ZLEXCOUNT: CommandSpec = CommandSpec {
     name: "ZLEXCOUNT",
     summary: "Counts the members in a lexicographical range.",
-    handler: CommandParserByKind::Read(|args| parse_zcount(args, ZrangeSyntax::Lex { reversed: false })),
+    handler: CommandHandler::Read(|args| parse_zcount(args, ZrangeSyntax::Lex { reversed: false })),
     ..ZCOUNT
 };
 
@@ -123,22 +123,22 @@ pub(crate) const ZREMRANGEBYRANK: CommandSpec = CommandSpec {
     summary: "Removes the members in a rank range and returns the number removed.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_zremrange(args, ZrangeSyntax::Any)),
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Any)),
 };
 
 pub(crate) const ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYSCORE",
     summary: "Removes the members in a score range and returns the number removed.",
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Write(|args| parse_zremrange(args, ZrangeSyntax::Scores { reversed: false })),
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Scores { reversed: false })),
     ..ZCOUNT
 };
 
 pub(crate) const ZREMRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYLEX",
     summary: "Removes the members in a lexicographical range and returns the number removed.",
-    handler: CommandParserByKind::Write(|args| parse_zremrange(args, ZrangeSyntax::Lex { reversed: false })),
+    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Lex { reversed: false })),
     ..ZCOUNT
 };
 

@@ -5,8 +5,8 @@ use steadfast_codec::types::LogTime;
 use self::deserialize::decode_dump_payload;
 use self::serialize::encode_dump_payload;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, SYNTAX_ERROR};
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::accounted_bytes;
@@ -22,8 +22,8 @@ pub(crate) const DUMP: CommandSpec = CommandSpec {
     summary: "Serialises a key's value for RESTORE, here or in Redis.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS,
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
@@ -42,8 +42,8 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
     summary: "Creates a key from DUMP output, from here or from Redis.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::KEYS.short_reply(),
-    handler: CommandParserByKind::Copy(|args| {
+    cost: CommandCost::KEYS.short_reply(),
+    handler: CommandHandler::Copy(|args| {
         let key = args.next_key()?;
         let moment = args.next_expiry(MILLISECOND_MS, ExpiryTime::In)?;
         let serialized = args.next_bytes()?.clone();

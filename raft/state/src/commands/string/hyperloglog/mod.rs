@@ -4,8 +4,8 @@ use steadfast_codec::types::Key;
 
 use self::sketch::HyperLogLog;
 use super::replace_keep_ttl;
-use crate::commands::cost::CommandWorkAndReplyCost;
-use crate::commands::{CommandParserByKind, CommandSpec, KeySpec};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
@@ -22,8 +22,8 @@ pub(crate) const PFADD: CommandSpec = CommandSpec {
     summary: "Adds elements to a HyperLogLog and returns whether it changed.",
     category: AclCategory::HyperLogLog,
     keys: KeySpec::FIRST,
-    cost: CommandWorkAndReplyCost::SKETCH.short_reply(),
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::SKETCH.short_reply(),
+    handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let elements = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
         Ok(Box::new(move |edit| {
@@ -48,8 +48,8 @@ pub(crate) const PFCOUNT: CommandSpec = CommandSpec {
     summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
     category: AclCategory::HyperLogLog,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::SKETCHES.with_long_search_flag(),
-    handler: CommandParserByKind::Read(|args| {
+    cost: CommandCost::SKETCHES.with_long_search_flag(),
+    handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| Ok(RedisReply::Integer(union_sketches(view, &keys)?.estimate()))))
     }),
@@ -61,8 +61,8 @@ pub(crate) const PFMERGE: CommandSpec = CommandSpec {
     summary: "Merges HyperLogLogs into the first one.",
     category: AclCategory::HyperLogLog,
     keys: KeySpec::ALL,
-    cost: CommandWorkAndReplyCost::SKETCHES,
-    handler: CommandParserByKind::Write(|args| {
+    cost: CommandCost::SKETCHES,
+    handler: CommandHandler::Write(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |edit| {
             let merged = union_sketches(&edit.read_view(), &keys)?;
