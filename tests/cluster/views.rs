@@ -55,7 +55,7 @@ fn check_openmetrics(metrics: &str) {
 }
 
 #[test]
-fn probes_and_metrics_reflect_the_cluster_state() {
+fn healthy_nodes_pass_probes_and_serve_metrics() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "k", b"v");
     cluster.assert_replicas_equal();

@@ -127,7 +127,7 @@ impl JepsenRunCliArgs {
             Some(endpoints) => run_interruptibly(run::run_on_existing_cluster(&options, endpoints)),
             None => run_interruptibly(run::execute_run(&options)),
         }?;
-        print_outcome(&outcome, globals.quiet);
+        print_run_tallies(&outcome, globals.quiet);
         let verdict = check::check_and_print(&options.folder, globals)?;
         Ok(check::verdict_exit_code(&verdict, &outcome))
     }
@@ -237,7 +237,7 @@ pub(crate) fn run_interruptibly<T>(work: impl Future<Output = Result<T, TestRunE
 }
 
 /// Prints the outcome, except for the verdict.
-pub(crate) fn print_outcome(outcome: &TestRunOutcome, quiet: bool) {
+pub(crate) fn print_run_tallies(outcome: &TestRunOutcome, quiet: bool) {
     let TestRunOutcome { ok, fail, info, .. } = outcome;
     if !quiet {
         print_stderr(&format!("{ok} operations ok, {fail} failed, {info} of unknown outcome"));

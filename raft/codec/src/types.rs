@@ -216,10 +216,12 @@ impl Slot {
 
     /// Returns the slot of `key`, as Redis Cluster computes it: CRC16/XMODEM of the key, or of the
     /// first non-empty `{tag}` in it, so that related keys can be kept together.
+    #[inline]
     pub fn for_key(key: &Key) -> Self {
         Self::for_key_bytes(key.as_bytes())
     }
 
+    #[inline]
     pub fn for_key_bytes(key: &[u8]) -> Self {
         // Sixteen bytes at a time: each replica hashes each key.
         static CRC16: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);

@@ -301,7 +301,7 @@ pub struct BootstrapRequest {
 
 /// A cluster that was created, now or by an earlier call with the same nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BootstrapResponse {
+pub struct BootstrappedCluster {
     pub cluster: ClusterId,
     /// Whether this call created it.
     pub created: bool,

@@ -11,7 +11,7 @@ use crate::cluster::membership::changes::{MembershipChangeError, MembershipChang
 use crate::cluster::membership::progress::MembershipOperationProgress;
 use crate::cluster::placement::plan;
 use crate::cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
-use crate::node::api::{BootstrapError, BootstrapRequest, BootstrapResponse, ReplicaStateHash};
+use crate::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster, ReplicaStateHash};
 use crate::node::leaders::transfer::LeaderTransferError;
 use crate::node::replicas::snapshot::SnapshotRequestError;
 
@@ -24,7 +24,7 @@ impl Node {
         &self,
         request: BootstrapRequest,
         deadline: Instant,
-    ) -> Result<BootstrapResponse, BootstrapError> {
+    ) -> Result<BootstrappedCluster, BootstrapError> {
         self.inner.bootstrap.init_cluster(request, deadline).await
     }
 

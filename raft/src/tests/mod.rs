@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::membership::changes;
 use crate::node::api::{
-    BootstrapError, BootstrapRequest, BootstrapResponse, ForwardingMode, ReadConsistency, Redirect, RequestError,
+    BootstrapError, BootstrapRequest, BootstrappedCluster, ForwardingMode, ReadConsistency, Redirect, RequestError,
     RequestRefusal, ShardResponse,
 };
 use crate::node::*;
@@ -351,7 +351,7 @@ impl SimHost {
         assert_eq!(verdict.expect("it is answered"), BootstrapClaimResponse::Done);
     }
 
-    async fn bootstrap(&self, hosts: &[usize]) -> Result<BootstrapResponse, BootstrapError> {
+    async fn bootstrap(&self, hosts: &[usize]) -> Result<BootstrappedCluster, BootstrapError> {
         self.node.init_cluster(bootstrap_request(hosts), Instant::now() + PATIENCE).await
     }
 

@@ -132,17 +132,17 @@ fn replaced_replica_is_closed_before_its_log_is_erased() {
         let inner = &hosts[0].node.inner;
         let group = GroupId::first_attempt(SHARD);
         let [first, second] = [1, 2].map(|counter| ReplicaId::new(NodeId(1), counter));
-        assert!(inner.replicas.try_claim_log_for_replica(group, first).await.expect("there is room"));
+        assert!(inner.replicas.claim_log_unless_newer_owner(group, first).await.expect("there is room"));
         inner.replicas.clear_opening_mark(group).await;
         // The log is erased, and then the disk fails: what a crash there would leave.
         *hosts[0].unreadable.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
-        inner.replicas.try_claim_log_for_replica(group, second).await.expect_err("the disk does not answer");
+        inner.replicas.claim_log_unless_newer_owner(group, second).await.expect_err("the disk does not answer");
         assert!(
-            !inner.replicas.try_claim_log_for_replica(group, first).await.expect("there is room"),
+            !inner.replicas.claim_log_unless_newer_owner(group, first).await.expect("there is room"),
             "it could open again"
         );
         hosts[0].unreadable.lock().expect("nobody panics").take();
-        assert!(inner.replicas.try_claim_log_for_replica(group, second).await.expect("there is room"));
+        assert!(inner.replicas.claim_log_unless_newer_owner(group, second).await.expect("there is room"));
     });
 }
 

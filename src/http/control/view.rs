@@ -5,7 +5,7 @@ use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole};
 use steadfast_raft::cluster::status::health::UnreadyNodesAndWarnings;
 use steadfast_raft::cluster::status::warnings::ClusterWarning;
 use steadfast_raft::node::api::{
-    BootstrapResponse, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
+    BootstrappedCluster, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
     ReplicaStateHash, ShardReport, ShardRoute,
 };
 use steadfast_raft::transport::exchange::ReplicaReport;
@@ -78,7 +78,7 @@ pub(super) fn routing_to_wire(known: &ClientRoutingTable) -> routing::Routing {
     }
 }
 
-pub(super) fn init_result_to_wire(response: &BootstrapResponse) -> wire::InitAnswer {
+pub(super) fn init_result_to_wire(response: &BootstrappedCluster) -> wire::InitAnswer {
     wire::InitAnswer { cluster: response.cluster.to_string(), founded: response.created }
 }
 

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::membership::LocalMembershipReconciler;
 use super::placement;
-use crate::node::api::{BootstrapError, BootstrapRequest, BootstrapResponse};
+use crate::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster};
 use crate::node::context::{NodeContext, RoutingTable};
 use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::LocalReplicas;
@@ -65,7 +65,7 @@ impl ClusterBootstrapper {
         &self,
         request: BootstrapRequest,
         deadline: Instant,
-    ) -> Result<BootstrapResponse, BootstrapError> {
+    ) -> Result<BootstrappedCluster, BootstrapError> {
         let nodes = assign_node_ids(&request.nodes)?;
         let replicas = initial_replica_count(&request)?;
         let node = self.own_id_in_list(&nodes)?;
@@ -83,7 +83,7 @@ impl ClusterBootstrapper {
         let created =
             !self.ctx.routing_table().has_cluster_map() && self.create_cluster(&claim, turn, deadline).await?;
         self.wait_until_all_shards_created(deadline).await.map_err(|why| incomplete_bootstrap_error(&claim, &why))?;
-        Ok(BootstrapResponse { cluster: claim.cluster, created })
+        Ok(BootstrappedCluster { cluster: claim.cluster, created })
     }
 
     /// Takes the bootstrap lock: concurrent calls would claim and release the same nodes by turns.

@@ -97,7 +97,7 @@ impl LogOwnerReplicaByGroup {
 impl LocalReplicas {
     /// Ensures that the group's log and snapshots are `replica`'s or empty, and protects them until
     /// [`Self::clear_opening_mark`]. `false`: they are a later replica's, so the map is stale.
-    pub(crate) async fn try_claim_log_for_replica(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
+    pub(crate) async fn claim_log_unless_newer_owner(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
         let mut log_owners = self.log_owners.lock().await;
         match log_owners.ownership(group, replica) {
             LogOwnerRelativeAge::Own => {}

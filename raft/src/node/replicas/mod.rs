@@ -273,7 +273,7 @@ impl LocalReplicas {
         if group.shard == ShardId::META {
             return self.recover_and_start_replica(assignment).await;
         }
-        let is_own = self.try_claim_log_for_replica(group, me).await;
+        let is_own = self.claim_log_unless_newer_owner(group, me).await;
         if !is_own.map_err(|source| ShardRecoveryError::Io { group, source })? {
             return Err(OpenReplicaError::StaleMap);
         }

@@ -382,10 +382,12 @@ impl CommandSpec {
         operations.find(|(_, operation)| name.eq_ignore_ascii_case(operation.name.as_bytes()))
     }
 
+    #[inline]
     pub fn by_number(number: u16) -> Option<&'static Self> {
         OPERATIONS.get(usize::from(number).checked_sub(1)?).copied()
     }
 
+    #[inline]
     pub fn is_write(&self) -> bool {
         !matches!(self.handler, CommandHandler::Read(_))
     }
@@ -569,6 +571,7 @@ impl RedisCall {
         keys.select_keys(&self.args).map(|key| &key[..])
     }
 
+    #[inline]
     pub fn is_write(&self) -> bool {
         CommandSpec::by_number(self.operation).is_some_and(CommandSpec::is_write)
     }

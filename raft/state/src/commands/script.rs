@@ -122,6 +122,7 @@ impl RedisCall {
     }
 
     /// Returns the slot that decides where it runs. A script without keys can run anywhere.
+    #[inline]
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::for_key_bytes);
         slot.or_else(|| self.as_script().map(|_| Slot::for_key_bytes(b"")))

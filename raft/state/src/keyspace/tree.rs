@@ -60,6 +60,7 @@ impl TreeOrder for KeyOrder {
         stored.key().into()
     }
 
+    #[inline]
     fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
         stored.key().cmp(place)
     }
