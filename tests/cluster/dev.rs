@@ -14,7 +14,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
 use tempfile::TempDir;
 
-use crate::harness::{ClusterRunPermit, acquire_shared_permit};
+use crate::harness::{ClusterRunPermit, acquire_exclusive_permit, acquire_shared_permit};
 use crate::http::TestHttpClient;
 use crate::process::{PROGRAM, free_base_port};
 use crate::{eventually, eventually_within};
@@ -41,8 +41,17 @@ impl DevProcess {
 
     /// The same for tests that count on their leaders: a machine that stalls causes no election.
     pub(crate) fn start_steady() -> Self {
+        Self::start_steady_with(acquire_shared_permit())
+    }
+
+    /// The same for tests that measure latency, which other clusters' syncs would add to.
+    pub(crate) fn start_alone() -> Self {
+        Self::start_steady_with(acquire_exclusive_permit())
+    }
+
+    fn start_steady_with(permit: ClusterRunPermit) -> Self {
         let timers = [("STEADFAST_ELECTION_MS_MIN", "2000"), ("STEADFAST_ELECTION_MS_MAX", "2500")];
-        Self::start_with(acquire_shared_permit(), &[], Stdio::null(), &timers)
+        Self::start_with(permit, &[], Stdio::null(), &timers)
     }
 
     fn start_with(turn: ClusterRunPermit, flags: &[&str], stdin: Stdio, env: &[(&str, &str)]) -> Self {

@@ -15,7 +15,7 @@ fn connect_redis(dev: &DevProcess, node: u16) -> RedisTextClient {
 
 #[test]
 fn a_long_write_does_not_hold_up_other_shards() {
-    let mut dev = DevProcess::start_steady();
+    let mut dev = DevProcess::start_alone();
     dev.wait_until_up();
     let shard_of = |key: &str| {
         let response = dev.client(1).send("GET", &format!("/v1/kv/{key}"), &[], b"");
