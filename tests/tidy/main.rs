@@ -37,7 +37,8 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
 ];
 
 /// Names that use or depend on an unseeded generator: simulations must be deterministic.
-const UNSEEDED_NAMES: &[&str] = &["HashMap", "HashSet", "RandomState", "ThreadRng", "thread_rng", "rand::rng"];
+const UNSEEDED_NAMES: &[&str] =
+    &["HashMap", "HashSet", "RandomState", "ThreadRng", "thread_rng", "rand::rng(", "rand::rng;"];
 
 /// What the state machine must not use of `std`, because replicas must agree. Its manifest keeps the rest out.
 const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "RandomState"];

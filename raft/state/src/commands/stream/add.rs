@@ -79,7 +79,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
-        let (key, last) = (args.next_key()?, StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?);
+        let (key, last) = (args.next_key()?, StreamEntryId::parse(args.next_bytes()?, 0)?);
         let (mut added, mut deleted) = (None, None);
         while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
@@ -87,9 +87,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
                     let count = u64::try_from(args.next_integer()?);
                     added = Some(count.or(Err("entries_added must be positive"))?);
                 }
-                "MAXDELETEDID" if 0 < args.remaining() => {
-                    deleted = Some(StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?)
-                }
+                "MAXDELETEDID" if 0 < args.remaining() => deleted = Some(StreamEntryId::parse(args.next_bytes()?, 0)?),
                 _ => return Err(SYNTAX_ERROR),
             }
         }
@@ -124,9 +122,9 @@ pub(super) const NODE_ENTRIES: usize = 100;
 const TRIM_LIMIT_DEFAULT: usize = 100 * NODE_ENTRIES;
 
 pub(super) fn parse_ids(args: &mut RedisArgParser<'_>) -> Result<Vec<StreamEntryId>, Failure> {
-    let mut ids = vec![StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?];
+    let mut ids = vec![StreamEntryId::parse(args.next_bytes()?, 0)?];
     while 0 < args.remaining() {
-        ids.push(StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?);
+        ids.push(StreamEntryId::parse(args.next_bytes()?, 0)?);
     }
     Ok(ids)
 }
@@ -147,7 +145,7 @@ impl XaddIdSpec {
             [ms @ .., b'-', b'*'] => {
                 Ok(Self::AutoSequence(parse_id_part(ms).ok_or(crate::values::stream::id::INVALID_ID)?))
             }
-            _ => Ok(Self::Explicit(StreamEntryId::parse_with_default_sequence(arg, 0)?)),
+            _ => Ok(Self::Explicit(StreamEntryId::parse(arg, 0)?)),
         }
     }
 }
@@ -180,7 +178,7 @@ impl StreamTrimOptions {
             arg = args.next_bytes()?;
         }
         let threshold = if option == "MINID" {
-            TrimThreshold::MinId(StreamEntryId::parse_with_default_sequence(arg, 0)?)
+            TrimThreshold::MinId(StreamEntryId::parse(arg, 0)?)
         } else {
             let count = crate::commands::args::parse_integer(arg).ok_or(crate::commands::args::NOT_AN_INTEGER)?;
             TrimThreshold::MaxLen(usize::try_from(count).or(Err("The MAXLEN argument must be >= 0."))?)

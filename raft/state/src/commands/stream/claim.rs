@@ -224,7 +224,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
     let (mut ids, mut last, mut are_ids) = (Vec::new(), None, true);
     while 0 < args.remaining() {
         let arg = args.next_bytes()?;
-        if are_ids && let Ok(id) = StreamEntryId::parse_with_default_sequence(arg, 0) {
+        if are_ids && let Ok(id) = StreamEntryId::parse(arg, 0) {
             ids.push(id);
             continue;
         }
@@ -241,9 +241,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
             b"RETRYCOUNT" if 0 < args.remaining() => {
                 claim.retry_count = u64::try_from(number(args, "RETRYCOUNT option")?).ok();
             }
-            b"LASTID" if 0 < args.remaining() => {
-                last = Some(StreamEntryId::parse_with_default_sequence(args.next_bytes()?, 0)?)
-            }
+            b"LASTID" if 0 < args.remaining() => last = Some(StreamEntryId::parse(args.next_bytes()?, 0)?),
             _ => {
                 let arg = String::from_utf8_lossy(arg);
                 return Err(format!("Unrecognized XCLAIM option '{arg}'").into());

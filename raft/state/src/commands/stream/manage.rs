@@ -105,7 +105,7 @@ impl XgroupStartArgs {
             b"$" => None,
             b"-" if what == "SETID" => Some(StreamEntryId::ZERO),
             b"+" if what == "SETID" => Some(StreamEntryId::MAX),
-            id => Some(StreamEntryId::parse_with_default_sequence(id, 0)?),
+            id => Some(StreamEntryId::parse(id, 0)?),
         };
         let mut start = Self { id, entries_read: None, mkstream: false };
         while let Some(option) = args.next_word_uppercased() {

@@ -193,7 +193,7 @@ impl XreadArgs {
             b"$" => Ok(XreadStart::Last),
             b">" if for_group => Ok(XreadStart::Undelivered),
             b">" => Err("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
-            id => StreamEntryId::parse_with_default_sequence(id, 0).map(XreadStart::Id),
+            id => StreamEntryId::parse(id, 0).map(XreadStart::Id),
         }
         };
         let streams = keys.into_iter().map(|key| Ok((key, after()?)));

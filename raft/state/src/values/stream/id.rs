@@ -27,7 +27,7 @@ impl StreamEntryId {
     }
 
     /// Parses an id, whose sequence number may be omitted.
-    pub(crate) fn parse_with_default_sequence(text: &[u8], number: u64) -> Result<Self, Failure> {
+    pub(crate) fn parse(text: &[u8], number: u64) -> Result<Self, Failure> {
         let mut parts = text.splitn(2, |byte| *byte == b'-').map(parse_id_part);
         match (parts.next().flatten(), parts.next()) {
             (Some(ms), None) => Ok(Self::new(ms, number)),
@@ -46,10 +46,10 @@ impl StreamEntryId {
             b"-" => Ok(Self::ZERO),
             b"+" => Ok(Self::MAX),
             [b'(', rest @ ..] if !rest.is_empty() => {
-                let next = Self::parse_with_default_sequence(rest, 0)?.successor();
+                let next = Self::parse(rest, 0)?.successor();
                 next.ok_or_else(|| "invalid start ID for the interval".into())
             }
-            _ => Self::parse_with_default_sequence(text, 0),
+            _ => Self::parse(text, 0),
         }
     }
 
@@ -58,10 +58,10 @@ impl StreamEntryId {
             b"-" => Ok(Self::ZERO),
             b"+" => Ok(Self::MAX),
             [b'(', rest @ ..] if !rest.is_empty() => {
-                let before = Self::parse_with_default_sequence(rest, u64::MAX)?.0.checked_sub(1);
+                let before = Self::parse(rest, u64::MAX)?.0.checked_sub(1);
                 before.map(Self).ok_or_else(|| "invalid end ID for the interval".into())
             }
-            _ => Self::parse_with_default_sequence(text, u64::MAX),
+            _ => Self::parse(text, u64::MAX),
         }
     }
 
