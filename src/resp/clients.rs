@@ -14,7 +14,7 @@ use steadfast_state::failure::Failure;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::reply::too_many_args_error;
+use super::reply::{report_reply, too_many_args_error};
 use crate::access::DEFAULT_USER;
 
 /// The client disconnected, or its connection must close.
@@ -144,13 +144,13 @@ impl RedisClientRegistry {
                 client.write_info_line(now, &mut lines);
             }
         }
-        Ok(RedisReply::Bytes(lines.into()))
+        Ok(report_reply(&lines))
     }
 
     pub(super) fn client_info(&self, client: &RedisClientInfo) -> RedisReply {
         let mut line = String::new();
         client.write_info_line(self.now_ms(), &mut line);
-        RedisReply::Bytes(line.into())
+        report_reply(&line)
     }
 
     /// Handles `CLIENT KILL` sent by `me`.
@@ -372,7 +372,7 @@ mod tests {
         let clients = RedisClientRegistry::default();
         let [me, other, third] = [1, 2, 3].map(|port| register_client(&clients, port));
         let listed = |text| {
-            let RedisReply::Bytes(lines) = clients.client_list(&split_args(text))? else { panic!("a text") };
+            let RedisReply::Verbatim(lines) = clients.client_list(&split_args(text))? else { panic!("a text") };
             Ok::<_, Failure>(lines.iter().filter(|byte| **byte == b'\n').count())
         };
         assert_eq!((listed(""), listed("ID 1 3 7"), listed("TYPE replica")), (Ok(3), Ok(2), Ok(0)));

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::args::CommandArity;
+use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::commands::{CommandSpec, KeySpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -81,9 +82,10 @@ impl RedisSession {
                     // Later commands wait too.
                     self.execute_queued_calls(&mut pipeline, wire).await?;
                     wire.send_if_large(0).await?;
-                    let reply = Box::pin(pop::execute_blocking(&call, wait, self, wire)).await?;
+                    let mut reply = Box::pin(pop::execute_blocking(&call, wait, self, wire)).await?;
                     wire.has_written |= call.is_write() && may_be_applied(&reply);
-                    self.write_reply(&reply, true, wire);
+                    NullArrays::All.mark(&mut reply);
+                    self.write_reply(&reply, wire);
                 }
                 ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
@@ -148,7 +150,7 @@ impl RedisSession {
         // Check again: the client controls how long it has taken to get here.
         if let Err(why) = COMMANDS.check_acl_for_command(self, args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
-            self.write_reply(&why.into(), false, wire);
+            self.write_reply(&why.into(), wire);
             return Ok(());
         }
         let runs_now =
@@ -161,21 +163,16 @@ impl RedisSession {
                 .is_some_and(|it| it.has_flag(ConnectionCommandFlag::Publishes) || it.audit_action(args).is_some());
             let reply = self.run_or_queue_in_multi(command, args).await;
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
-            self.write_reply(&reply, executes, wire);
+            self.write_reply(&reply, wire);
         }
         drop(in_flight);
         self.port.stats().count_connection_command();
         Ok(())
     }
 
-    /// Appends a reply. If the command `returns_array`, nil is a missing array.
-    fn write_reply<S>(&self, reply: &RedisReply, returns_array: bool, wire: &mut BufferedRedisConnection<S>) {
+    fn write_reply<S>(&self, reply: &RedisReply, wire: &mut BufferedRedisConnection<S>) {
         wire.memory.reserve_replies_or_overdraw(reply.approx_bytes());
-        if returns_array && *reply == RedisReply::Nil {
-            wire.replies.put_null_array(self.protocol);
-        } else {
-            wire.replies.put(reply, self.protocol);
-        }
+        wire.replies.put(reply, self.protocol);
     }
 
     fn reject_too_large(&mut self, name: &[u8]) -> ClassifiedRedisCommand {
@@ -311,5 +308,5 @@ fn is_error_deferred_to_exec(operation: &CommandSpec, args: usize, why: &Failure
 
 /// Whether a write with this reply was or may have been applied.
 fn may_be_applied(reply: &RedisReply) -> bool {
-    *reply != RedisReply::Nil && !is_definitely_not_applied(reply)
+    !matches!(reply, RedisReply::Nil | RedisReply::NilList) && !is_definitely_not_applied(reply)
 }

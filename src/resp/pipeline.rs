@@ -16,6 +16,7 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 
 use super::batch::{
@@ -48,9 +49,7 @@ pub(super) struct CommandPipeline {
 #[derive(Debug)]
 enum PipelinedReplyShape {
     /// The result at this position.
-    Single(usize),
-    /// The same, where nil is a missing array.
-    Array(usize),
+    Single(usize, NullArrays),
     /// These results, merged.
     Merged(CrossSlotReplyMerge, Range<usize>),
 }
@@ -76,14 +75,12 @@ impl Default for CommandPipeline {
 impl CommandPipeline {
     /// Adds a call that names keys.
     pub(super) fn push_call(&mut self, call: RedisCall) {
-        let reply =
-            if call.nil_reply_is_null_array() { PipelinedReplyShape::Array } else { PipelinedReplyShape::Single };
-        self.replies.push_back(reply(self.results.len()));
+        self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), call.null_arrays()));
         self.enqueue(call, Vec::new());
     }
 
     pub(super) fn push_reply(&mut self, output: RedisReply) {
-        self.replies.push_back(PipelinedReplyShape::Single(self.results.len()));
+        self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), NullArrays::None));
         self.results.push(None);
         self.set_result(self.results.len() - 1, output);
     }
@@ -284,7 +281,7 @@ impl CommandPipeline {
         self.waiting.retain(|command| !parts.contains(&command.position));
         let why = "the answer would be too large; ask for fewer keys at once";
         self.set_result(parts.start, RedisReply::Failed(why.into()));
-        self.replies[0] = PipelinedReplyShape::Single(parts.start);
+        self.replies[0] = PipelinedReplyShape::Single(parts.start, NullArrays::None);
     }
 
     /// Appends the replies of completed commands, in order.
@@ -293,15 +290,14 @@ impl CommandPipeline {
         to.reserve(self.buffered_reply_bytes.min(SMALL_BYTES) + 8 * self.replies.len());
         while let Some(reply) = self.replies.front() {
             let output = match reply {
-                PipelinedReplyShape::Single(place) | PipelinedReplyShape::Array(place) => {
-                    match self.results[*place].take() {
-                        Some(output) => {
-                            self.buffered_reply_bytes -= output.approx_bytes();
-                            output
-                        }
-                        None => return,
+                PipelinedReplyShape::Single(place, nulls) => match self.results[*place].take() {
+                    Some(mut output) => {
+                        self.buffered_reply_bytes -= output.approx_bytes();
+                        nulls.mark(&mut output);
+                        output
                     }
-                }
+                    None => return,
+                },
                 PipelinedReplyShape::Merged(merge, parts) => {
                     let parts = &mut self.results[parts.clone()];
                     if parts.iter().any(Option::is_none) {
@@ -312,10 +308,7 @@ impl CommandPipeline {
                     merge.merge(parts)
                 }
             };
-            match (reply, &output) {
-                (PipelinedReplyShape::Array(_), RedisReply::Nil) => to.put_null_array(protocol),
-                _ => to.put(&output, protocol),
-            }
+            to.put(&output, protocol);
             self.replies.pop_front();
         }
     }

@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::args::truncate_for_error;
-use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -53,14 +53,22 @@ impl ReplyBuffer {
 
     pub(super) fn put(&mut self, output: &RedisReply, protocol: RespVersion) {
         match output {
-            RedisReply::Nil if protocol == RespVersion::Resp3 => self.last.put_slice(b"_\r\n"),
+            RedisReply::Nil | RedisReply::NilList if protocol == RespVersion::Resp3 => self.last.put_slice(b"_\r\n"),
+            RedisReply::NilList => self.last.put_slice(b"*-1\r\n"),
             RedisReply::Nil => self.last.put_slice(b"$-1\r\n"),
             RedisReply::Done => self.last.put_slice(b"+OK\r\n"),
             RedisReply::Status(text) => self.put_text(b'+', text),
             RedisReply::Integer(number) => self.put_number(b':', *number),
-            RedisReply::Bytes(bytes) => self.put_bytes(bytes),
+            RedisReply::Boolean(value) if protocol == RespVersion::Resp3 => {
+                self.put_text(b'#', if *value { "t" } else { "f" })
+            }
+            RedisReply::Boolean(value) => self.put_number(b':', (*value).into()),
+            RedisReply::Bytes(bytes) => self.put_bytes(b'$', bytes),
+            RedisReply::Verbatim(text) if protocol == RespVersion::Resp3 => self.put_bytes(b'=', text),
+            RedisReply::Verbatim(text) => self.put_bytes(b'$', &text.slice(VERBATIM_PREFIX_BYTES..)),
+            RedisReply::BigNumber(text) if protocol == RespVersion::Resp3 => self.put_text(b'(', text),
             RedisReply::Number(text) if protocol == RespVersion::Resp3 => self.put_text(b',', text),
-            RedisReply::Number(text) => {
+            RedisReply::Number(text) | RedisReply::BigNumber(text) => {
                 self.put_length_line(b'$', text.len());
                 self.last.put_slice(text.as_bytes());
                 self.last.put_slice(b"\r\n");
@@ -93,13 +101,6 @@ impl ReplyBuffer {
     pub(super) fn put_push(&mut self, items: &[RedisReply], protocol: RespVersion) {
         let kind = if protocol == RespVersion::Resp3 { b'>' } else { b'*' };
         self.put_list(kind, items, protocol);
-    }
-
-    pub(super) fn put_null_array(&mut self, protocol: RespVersion) {
-        match protocol {
-            RespVersion::Resp2 => self.last.put_slice(b"*-1\r\n"),
-            RespVersion::Resp3 => self.put(&RedisReply::Nil, protocol),
-        }
     }
 
     /// Appends an error, with a code that clients do not retry on.
@@ -145,8 +146,8 @@ impl ReplyBuffer {
         }
     }
 
-    fn put_bytes(&mut self, bytes: &Bytes) {
-        self.put_length_line(b'$', bytes.len());
+    fn put_bytes(&mut self, kind: u8, bytes: &Bytes) {
+        self.put_length_line(kind, bytes.len());
         if bytes.len() < SHARED_BYTES_MIN {
             self.last.put_slice(bytes);
         } else {
@@ -246,6 +247,11 @@ pub(super) fn map_reply<const N: usize>(pairs: [(&str, RedisReply); N]) -> Redis
 
 pub(super) fn text_reply(text: &str) -> RedisReply {
     RedisReply::Bytes(text.to_owned().into())
+}
+
+/// Returns a report for people to read, such as that of `INFO`.
+pub(super) fn report_reply(text: &str) -> RedisReply {
+    RedisReply::verbatim(b"txt", text.as_bytes())
 }
 
 pub(super) fn count_reply(count: impl TryInto<i64>) -> RedisReply {

@@ -11,7 +11,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 
 use super::clients::RedisClientInfo;
-use super::reply::{count_reply, map_reply, text_reply};
+use super::reply::{count_reply, map_reply, report_reply, text_reply};
 
 /// Default slow log length, and how much of each command is kept.
 const SLOWLOG_LEN_DEFAULT: usize = 128;
@@ -134,12 +134,15 @@ impl RedisPortStats {
             RedisReply::Failed(_) | RedisReply::Error(_) => self.failures += 1,
             _ if call.is_write() => {}
             RedisReply::Bytes(_) => self.hits += 1,
-            RedisReply::Nil => self.misses += 1,
+            RedisReply::Nil | RedisReply::NilList => self.misses += 1,
             RedisReply::List(list) => list.iter().for_each(|output| self.count_hits_and_misses(call, output)),
             RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
             RedisReply::Done
             | RedisReply::Integer(_)
             | RedisReply::Number(_)
+            | RedisReply::Boolean(_)
+            | RedisReply::BigNumber(_)
+            | RedisReply::Verbatim(_)
             | RedisReply::Status(_)
             | RedisReply::Set(_)
             | RedisReply::Pairs(_)
@@ -253,7 +256,7 @@ impl RedisPortStats {
             let bar = "#".repeat(usize::try_from(width(*took)).unwrap_or(40).max(1));
             writeln!(lines, "{at} {:>7} ms {bar}", took.as_millis()).expect("a text takes all");
         }
-        Ok(text_reply(&lines))
+        Ok(report_reply(&lines))
     }
 
     pub(super) fn latency_doctor(&self) -> String {

@@ -242,8 +242,12 @@ impl MultiState {
             return Err(CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI"));
         }
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+        let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         match node.exec_transaction(watched, calls, deadline).await {
-            Ok(Some(outputs)) => limit::find_abort_error(&outputs).map_or(Ok(Some((outputs, deferred))), Err),
+            Ok(Some(mut outputs)) => {
+                nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
+                limit::find_abort_error(&outputs).map_or(Ok(Some((outputs, deferred))), Err)
+            }
             Ok(None) => Ok(None),
             Err(error) => Err(port.request_error_to_redis_error(&error, slots.first().copied(), true)),
         }

@@ -444,8 +444,8 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
         _ => Err(Error::external(Failure::from("RESP version must be 2 or 3."))),
     };
     redis.set("setresp", lua.create_function(setresp)?)?;
-    redis.set("REDIS_VERSION", "7.0.15")?;
-    redis.set("REDIS_VERSION_NUM", 0x0007_000f)?;
+    redis.set("REDIS_VERSION", steadfast_state::commands::REDIS_VERSION)?;
+    redis.set("REDIS_VERSION_NUM", steadfast_state::commands::REDIS_VERSION_NUMBER)?;
     Ok(redis)
 }
 

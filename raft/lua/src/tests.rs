@@ -414,3 +414,10 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
     assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), RedisReply::Integer(1));
     assert_eq!(state.key_count(), 1);
 }
+
+/// A node of 0.2 could not decode them.
+#[test]
+fn resp3_types_are_withheld_until_all_nodes_are_upgraded() {
+    let reply = eval_reply("redis.setresp(3) return {true, false, {big_number='1'}}");
+    assert_eq!(reply, RedisReply::List(vec![RedisReply::Integer(1), RedisReply::Nil, RedisReply::List(Vec::new())]));
+}

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::limits;
+use steadfast_codec::types::ReleaseVersion;
 use steadfast_state::commands::number::format_float;
-use steadfast_state::entry::call::{DEPTH_MAX, RedisReply};
+use steadfast_state::entry::call::{DEPTH_MAX, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::Failure;
 
 use super::ScriptRunState;
@@ -30,8 +31,19 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> ml
     };
     match output {
         RedisReply::WithMessages(reply, _) => of(reply),
-        RedisReply::Nil if is_resp3 => Ok(Value::Nil),
-        RedisReply::Nil => Ok(Value::Boolean(false)),
+        RedisReply::Nil | RedisReply::NilList if is_resp3 => Ok(Value::Nil),
+        RedisReply::Nil | RedisReply::NilList => Ok(Value::Boolean(false)),
+        RedisReply::Boolean(value) if is_resp3 => Ok(Value::Boolean(*value)),
+        RedisReply::Boolean(value) => of(&RedisReply::Integer((*value).into())),
+        RedisReply::BigNumber(number) if is_resp3 => field("big_number", text(number)?),
+        RedisReply::Verbatim(bytes) => {
+            let string = lua.create_string(&bytes[VERBATIM_PREFIX_BYTES..])?;
+            if !is_resp3 {
+                return Ok(Value::String(string));
+            }
+            let format = lua.create_string(&bytes[..VERBATIM_PREFIX_BYTES - 1])?;
+            field("verbatim_string", Value::Table(lua.create_table_from([("format", format), ("string", string)])?))
+        }
         RedisReply::Done => field("ok", text("OK")?),
         RedisReply::Status(status) => field("ok", text(status)?),
         RedisReply::Failed(why) => field("err", text(&why.to_string())?),
@@ -42,7 +54,7 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> ml
         RedisReply::Number(number) if is_resp3 => {
             field("double", Value::Number(number.parse().map_err(mlua::Error::external)?))
         }
-        RedisReply::Number(number) => text(number),
+        RedisReply::Number(number) | RedisReply::BigNumber(number) => text(number),
         RedisReply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             items.iter().try_for_each(|item| set.raw_set(of(item)?, true))?;
@@ -63,12 +75,15 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> ml
 }
 
 pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<RedisReply, Failure> {
-    LuaToRedisReplyConverter { running, bytes_left: limits::REPLY_BYTES_MAX }.convert(value, DEPTH_MAX)
+    let has_all_types = ReleaseVersion::V0_3 <= running.stage.borrow().release();
+    LuaToRedisReplyConverter { running, has_all_types, bytes_left: limits::REPLY_BYTES_MAX }.convert(value, DEPTH_MAX)
 }
 
 /// A reply being built. A shared table is counted once per reference.
 struct LuaToRedisReplyConverter<'a> {
     running: &'a ScriptRunState,
+    /// Whether the node that asked can decode booleans, big numbers and verbatim text.
+    has_all_types: bool,
     bytes_left: usize,
 }
 
@@ -82,6 +97,7 @@ impl LuaToRedisReplyConverter<'_> {
             Value::Integer(number) => RedisReply::Integer(*number),
             #[expect(clippy::cast_possible_truncation, reason = "as in Redis, a fraction is cut off")]
             Value::Number(number) => RedisReply::Integer(*number as i64),
+            Value::Boolean(value) if self.has_all_types && self.running.is_resp3.get() => RedisReply::Boolean(*value),
             Value::Boolean(true) => RedisReply::Integer(1),
             _ => RedisReply::Nil,
         };
@@ -112,6 +128,12 @@ impl LuaToRedisReplyConverter<'_> {
         if let Some(number) = as_number(&field("double")?) {
             return Ok(RedisReply::Number(format_float(number)));
         }
+        if self.has_all_types
+            && let Some(reply) = as_big_number_or_verbatim(table).map_err(failed)?
+        {
+            self.charge_bytes(reply.approx_bytes())?;
+            return Ok(reply);
+        }
         if let Value::Table(map) = field("map")? {
             let mut pairs = Vec::new();
             for pair in map.pairs::<Value, Value>() {
@@ -133,6 +155,18 @@ impl LuaToRedisReplyConverter<'_> {
             }
         }
     }
+}
+
+fn as_big_number_or_verbatim(table: &Table) -> mlua::Result<Option<RedisReply>> {
+    if let Value::String(number) = table.raw_get("big_number")? {
+        return Ok(Some(RedisReply::BigNumber(number.to_string_lossy().replace(['\r', '\n'], " "))));
+    }
+    if let Value::Table(parts) = table.raw_get("verbatim_string")?
+        && let (Value::String(format), Value::String(text)) = (parts.raw_get("format")?, parts.raw_get("string")?)
+    {
+        return Ok(Some(RedisReply::verbatim(&format.as_bytes(), &text.as_bytes())));
+    }
+    Ok(None)
 }
 
 /// Returns a number: mlua has two kinds, where Lua has one.

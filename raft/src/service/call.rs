@@ -136,6 +136,11 @@ impl Node {
         Ok(self.write(&mut batch, deadline).await?.body.into_call_replies())
     }
 
+    /// Returns the version of Redis that clients are told.
+    pub fn redis_version(&self) -> &'static str {
+        commands::redis_version(self.cluster_release())
+    }
+
     /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
     pub fn exceeding_limit_aborts_txn(&self) -> bool {
         ReleaseVersion::V0_3 <= self.cluster_release()

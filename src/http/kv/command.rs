@@ -12,7 +12,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::call::{RedisCall, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
@@ -91,13 +91,16 @@ fn arg_bytes(word: &Value) -> Option<Bytes> {
 /// Returns a reply in a form that fits JSON, or why the command was not executed.
 pub(super) fn reply_to_json(output: &RedisReply) -> Result<Word, Box<Problem>> {
     Ok(match output {
-        RedisReply::Nil => Word::Nil,
+        RedisReply::Nil | RedisReply::NilList | RedisReply::Boolean(false) => Word::Nil,
+        // As without `redis.setresp(3)`: released clients cannot parse a boolean.
+        RedisReply::Boolean(true) => Word::of_integer(1),
+        RedisReply::Verbatim(text) => Word::of(&text.slice(VERBATIM_PREFIX_BYTES..)),
         RedisReply::WithMessages(response, _) => reply_to_json(response)?,
         RedisReply::Done => Word::Text("OK".to_owned()),
         RedisReply::Status(text) => Word::Text(text.clone().into_owned()),
         RedisReply::Integer(number) => Word::of_integer(*number),
         RedisReply::Bytes(bytes) => Word::of(bytes),
-        RedisReply::Number(text) => Word::Text(text.clone()),
+        RedisReply::Number(text) | RedisReply::BigNumber(text) => Word::Text(text.clone()),
         RedisReply::List(list) | RedisReply::Set(list) => {
             Word::List(list.iter().map(reply_to_json).collect::<Result<_, _>>()?)
         }

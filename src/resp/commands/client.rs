@@ -8,7 +8,6 @@ use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, subcommand_ar
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
-use super::info::REDIS_VERSION;
 use crate::access::{self, LoginError};
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
@@ -141,7 +140,7 @@ pub(super) async fn hello(
     }
     Ok(map_reply([
         ("server", text_reply("redis")),
-        ("version", text_reply(REDIS_VERSION)),
+        ("version", text_reply(session.port.node.redis_version())),
         ("proto", RedisReply::Integer(number.into())),
         ("id", count_reply(session.client.id)),
         ("mode", text_reply(if session.port.cluster.is_some() { "cluster" } else { "standalone" })),

@@ -10,10 +10,7 @@ use steadfast_raft::service::pubsub::SubscriptionKind;
 use steadfast_state::entry::call::RedisReply;
 
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::text_reply;
-
-/// The Redis version that we report: clients use it to choose their commands.
-pub(super) const REDIS_VERSION: &str = "7.0.15";
+use crate::resp::reply::report_reply;
 
 /// Writes a section: lines of names and values.
 type InfoSectionFn = fn(&RedisPortState, &mut InfoSectionText);
@@ -73,12 +70,12 @@ pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> RedisReply 
             write(port, &mut lines);
         }
     }
-    text_reply(&lines.0)
+    report_reply(&lines.0)
 }
 
 fn write_server_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let uptime = port.began.elapsed().as_secs();
-    lines.add("redis_version", REDIS_VERSION);
+    lines.add("redis_version", port.node.redis_version());
     lines.add("redis_mode", if port.cluster.is_some() { "cluster" } else { "standalone" });
     lines.add("steadfast_version", env!("CARGO_PKG_VERSION"));
     lines.add("os", std::env::consts::OS);

@@ -10,11 +10,11 @@ use crate::resp::cluster::RedisClusterTopology;
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
-use crate::resp::reply::{count_reply, text_reply, unknown_or_wrong_arity};
+use crate::resp::reply::{count_reply, report_reply, text_reply, unknown_or_wrong_arity};
 
 #[rustfmt::skip]
 pub(super) const LATENCY: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec("DOCTOR", 0..=0, &[], Immediate(|it| Ok(text_reply(&it.session.port.stats().latency_doctor())))),
+    RedisSubcommandSpec("DOCTOR", 0..=0, &[], Immediate(|it| Ok(report_reply(&it.session.port.stats().latency_doctor())))),
     RedisSubcommandSpec("GRAPH", 1..=1, &[], Immediate(|it| it.session.port.stats().latency_graph(&it.args[0]))),
     RedisSubcommandSpec("HISTOGRAM", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.stats().latency_histogram(it.args)))),
     RedisSubcommandSpec("HISTORY", 1..=1, &[], Immediate(|it| Ok(it.session.port.stats().latency_history(&it.args[0])))),
@@ -75,8 +75,8 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
         (b"SLOTS", []) => topology.slots_reply(),
         (b"SHARDS", []) => topology.shards_reply(),
-        (b"NODES", []) => text_reply(&topology.format_nodes(port.node.status().member.map(|it| it.1))),
-        (b"INFO", []) => text_reply(&topology.cluster_info_text()),
+        (b"NODES", []) => report_reply(&topology.format_nodes(port.node.status().member.map(|it| it.1))),
+        (b"INFO", []) => report_reply(&topology.cluster_info_text()),
         (b"MYID", []) => match port.node.status().member {
             Some((_, node)) => text_reply(&topology.redis_node_id(node)),
             None => {

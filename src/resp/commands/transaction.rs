@@ -23,7 +23,7 @@ pub(super) async fn handle_exec(
     ConnectionCommandContext { session, table, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
     let executed = session.transaction.exec(&session.port, &session.login.node).await?;
-    let Some((mut outputs, deferred)) = executed else { return Ok(RedisReply::Nil) };
+    let Some((mut outputs, deferred)) = executed else { return Ok(RedisReply::NilList) };
     for (position, args) in deferred {
         // Rights may have changed since it was queued.
         let reply = match table.check_acl_for_command(session, &args) {

@@ -256,6 +256,45 @@ fn check_replies(cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn missing_arrays_are_null_arrays() {
+    check_replies(&[
+        ("GEOPOS none a", "*1 *-1"),
+        ("ZRANK none a", "$-1"),
+        ("ZRANK none a WITHSCORE", "*-1"),
+        ("XADD x 1-1 f v", "$3 1-1"),
+        ("XRANGE x - + COUNT 0", "*-1"),
+        ("XGROUP CREATE x g 0", "+OK"),
+        ("XPENDING x g", "*4 :0 $-1 $-1 *-1"),
+        ("XREADGROUP GROUP g c STREAMS x >\r\nXDEL x 1-1", "*1 *2 $1 x *1 *2 $3 1-1 *2 $1 f $1 v :1"),
+        ("XREADGROUP GROUP g c STREAMS x 0", "*1 *2 $1 x *1 *2 $3 1-1 *-1"),
+        ("MULTI\r\nBLPOP q 1\r\nBRPOPLPUSH q q 1\r\nEXEC", "+OK +QUEUED +QUEUED *2 *-1 $-1"),
+    ]);
+}
+
+#[test]
+fn resp3_has_booleans_big_numbers_and_verbatim_text() {
+    let cases = [
+        ("EVAL \"redis.setresp(3) return {true, false}\" 0", "*2 :1 :0", "*2 #t #f"),
+        ("EVAL \"return {true, false}\" 0", "*2 :1 $-1", "*2 :1 _"),
+        ("EVAL \"return {big_number='123'}\" 0", "$3 123", "(123"),
+        ("EVAL \"return {verbatim_string={format='text', string='hi'}}\" 0", "$2 hi", "=6 tex:hi"),
+        ("ZSCAN z 0", "*2 $1 0 *2 $1 a $3 1.5", "*2 $1 0 *2 $1 a $3 1.5"),
+        ("ZRANK z a WITHSCORE", "*2 :0 $3 1.5", "*2 :0 ,1.5"),
+        ("INFO none", "$0", "=4 txt:"),
+    ];
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("ZADD z 1.5 a").await;
+        for (command, second, third) in cases {
+            for (hello, expected) in [("HELLO 2", second), ("HELLO 3", third)] {
+                client.run_inline(hello).await;
+                assert_eq!(client.run_inline(command).await, expected, "{hello}: {command}");
+            }
+        }
+    });
+}
+
+#[test]
 fn edge_numbers_get_the_replies_of_redis() {
     let no_integer = "-ERR value is not an integer or out of range";
     check_replies(&[
@@ -430,7 +469,7 @@ fn info_has_the_fields_that_exporters_read() {
         client.run_inline("SET a 1 EX 100\r\nSET b 1\r\nGET a\r\nGET none").await;
         let info = client.run_inline("INFO everything").await + " ";
         for line in [
-            "redis_version:7.0.15",
+            "redis_version:8.4.0",
             "arch_bits:64",
             "loading:0",
             "connected_clients:1",

@@ -34,6 +34,7 @@ pub mod glob;
 pub mod hash;
 pub mod key;
 pub mod list;
+pub mod nulls;
 pub mod number;
 mod permissions;
 pub(crate) mod request;
@@ -272,6 +273,17 @@ operations![V0_2: [
     &string::delifeq::DELIFEQ,
 ], V0_3: [
 ],];
+
+/// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.
+pub const REDIS_VERSION: &str = "8.4.0";
+/// The same as a number, with a byte for each part.
+pub const REDIS_VERSION_NUMBER: u32 = 0x0008_0400;
+
+/// Returns the version of Redis to report while all nodes run `release`, so that clients send nothing that is refused
+/// until an upgrade ends. A new cluster has no release at first, and then the latest.
+pub fn redis_version(release: ReleaseVersion) -> &'static str {
+    if release == ReleaseVersion::V0_2 { "7.0.15" } else { REDIS_VERSION }
+}
 
 /// Longest name of an operation.
 const NAME_BYTES_MAX: usize = 32;
@@ -574,14 +586,6 @@ impl RedisCall {
     #[inline]
     pub fn is_write(&self) -> bool {
         CommandSpec::by_number(self.operation).is_some_and(CommandSpec::is_write)
-    }
-
-    /// Whether its nil is a null array, which RESP2 distinguishes from a null string.
-    pub fn nil_reply_is_null_array(&self) -> bool {
-        CommandSpec::by_number(self.operation).is_some_and(|it| match it.name {
-            "LPOP" | "RPOP" => 1 < self.args.len(),
-            name => matches!(name, "LMPOP" | "ZMPOP" | "XREAD" | "XREADGROUP"),
-        })
     }
 
     /// Whether it may write more than its arguments and a value.

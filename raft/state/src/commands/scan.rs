@@ -2,7 +2,7 @@
 //! random picks (`HRANDFIELD` and similar).
 
 use bytes::Bytes;
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Key, ReleaseVersion};
 
 use super::ReadCommandFn;
 use super::args::{RedisArgParser, SYNTAX_ERROR, parse_cursor};
@@ -14,29 +14,32 @@ use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::values::map::{FieldMap, FieldPair};
 
-pub(crate) const SCAN_SYNOPSIS: &str = "key cursor [MATCH pattern] [COUNT count]";
-
 #[derive(Debug)]
 struct CollectionScanArgs {
     key: Key,
     cursor: u64,
     pattern: Option<Bytes>,
     count: usize,
+    with_values: bool,
 }
 
 impl CollectionScanArgs {
-    fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>, names_only: Option<&str>) -> Result<Self, Failure> {
         let (key, cursor) = (args.next_key()?, parse_cursor(args.next_bytes()?)?);
-        let (mut pattern, mut count) = (None, 10);
+        let (mut pattern, mut count, mut with_values) = (None, 10, true);
         while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "MATCH" if 0 < args.remaining() => pattern = Some(args.next_bytes()?.clone()),
                 "COUNT" if 0 < args.remaining() => count = args.next_integer()?,
+                option if Some(option) == names_only => {
+                    args.raise_required_release(ReleaseVersion::V0_3);
+                    with_values = false;
+                }
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         let count = usize::try_from(count).ok().filter(|count| 0 < *count).ok_or(SYNTAX_ERROR)?;
-        Ok(Self { key, cursor, pattern, count })
+        Ok(Self { key, cursor, pattern, count, with_values })
     }
 }
 
@@ -80,13 +83,14 @@ impl<'a> ScannedCollection<'a> {
     }
 }
 
-/// Parses a collection scan. `value` renders the value of each returned name.
+/// Parses a collection scan. `value` renders the value of each returned name, unless the option `names_only` is given.
 pub(crate) fn parse_collection_scan(
     args: &mut RedisArgParser<'_>,
+    names_only: Option<&str>,
     find: ScanCollectionLookupFn,
-    value: fn(FieldPair<'_>) -> Option<RedisReply>,
+    value: fn(FieldPair<'_>, ReleaseVersion) -> Option<RedisReply>,
 ) -> Result<ReadCommandFn, Failure> {
-    let CollectionScanArgs { key, cursor, pattern, count } = CollectionScanArgs::parse(args)?;
+    let CollectionScanArgs { key, cursor, pattern, count, with_values } = CollectionScanArgs::parse(args, names_only)?;
     Ok(Box::new(move |view| {
         // A name may be as long as a value, and come with one.
         let bytes = view.reply_budget().remaining_bytes() / 2;
@@ -98,6 +102,7 @@ pub(crate) fn parse_collection_scan(
             found.is_some_and(|names| names.is_live(name))
                 && pattern.as_ref().is_none_or(|pattern| glob_matches(pattern, name))
         };
+        let value = |pair: FieldPair<'_>| with_values.then(|| value(pair, view.release())).flatten();
         let shown = |pair: FieldPair<'_>| std::iter::once(RedisReply::Bytes(pair.name.to_bytes())).chain(value(pair));
         let items = page.into_iter().filter(is_wanted).flat_map(shown).collect();
         Ok(RedisReply::List(vec![RedisReply::Bytes(next.to_string().into()), RedisReply::List(items)]))

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogTime, Slot};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_integer};
 use super::cost::CommandCost;
@@ -182,6 +182,11 @@ impl ScriptScratchKeyspace {
 
     pub(crate) fn now(&self) -> LogTime {
         self.keyspace.now()
+    }
+
+    /// Returns a release that all nodes run.
+    pub fn release(&self) -> ReleaseVersion {
+        self.keyspace.release()
     }
 
     pub fn data_bytes(&self) -> u64 {

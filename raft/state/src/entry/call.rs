@@ -10,6 +10,7 @@
 //!            10 number: length u32 | text   11 error: the same
 //!            12 publishing: output | messages u32 | (is sharded u8 | channel | payload, as bytes) ...
 //!            13 named: as a map
+//!            since 0.3: 14 boolean u8   15 big number: as a number   16 verbatim: as bytes
 //! ```
 
 use std::borrow::Cow;
@@ -51,6 +52,9 @@ impl ScriptTimeLimit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RedisReply {
     Nil,
+    /// Nil in place of a list, which RESP2 tells apart. Only the Redis port makes it, as
+    /// [`NullArrays`](crate::commands::nulls::NullArrays) says; between nodes it is nil.
+    NilList,
     /// Success, without a value.
     Done,
     Integer(i64),
@@ -67,6 +71,12 @@ pub enum RedisReply {
     Set(Vec<Self>),
     /// A number that may have a fraction, as its text.
     Number(String),
+    /// RESP3's boolean. Only scripts make it, once all nodes run 0.3.
+    Boolean(bool),
+    /// An integer of any size, as its text; likewise.
+    BigNumber(String),
+    /// Text to show as it is, after three bytes that name its format and a colon; likewise, and the Redis port itself.
+    Verbatim(Bytes),
     /// It was not executed.
     Failed(Failure),
     /// An error reply of a script. Its writes are kept.
@@ -102,6 +112,12 @@ const NUMBER: u8 = 10;
 const ERROR: u8 = 11;
 const PUBLISHING: u8 = 12;
 const NAMED: u8 = 13;
+const BOOLEAN: u8 = 14;
+const BIG_NUMBER: u8 = 15;
+const VERBATIM: u8 = 16;
+
+/// The bytes before the text of a [`RedisReply::Verbatim`].
+pub const VERBATIM_PREFIX_BYTES: usize = 4;
 
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
@@ -130,6 +146,12 @@ impl RedisReply {
         Self::Integer(i64::try_from(count).expect("what is in memory is counted in 64 bits"))
     }
 
+    /// Returns verbatim text. As in Redis, the name of its format is cut or padded to three bytes.
+    pub fn verbatim(format: &[u8], text: &[u8]) -> Self {
+        let format = format.iter().chain(b"   ").take(VERBATIM_PREFIX_BYTES - 1);
+        Self::Verbatim(format.chain(b":").chain(text).copied().collect())
+    }
+
     pub fn failure(&self) -> Option<&Failure> {
         if let Self::Failed(failure) = self { Some(failure) } else { None }
     }
@@ -140,14 +162,14 @@ impl RedisReply {
 
     pub fn approx_bytes(&self) -> usize {
         match self {
-            Self::Nil | Self::Done | Self::Integer(_) => 9,
-            Self::Bytes(bytes) => 5 + bytes.len(),
+            Self::Nil | Self::NilList | Self::Done | Self::Integer(_) | Self::Boolean(_) => 9,
+            Self::Bytes(bytes) | Self::Verbatim(bytes) => 5 + bytes.len(),
             Self::List(list) | Self::Set(list) => 5 + list.iter().map(Self::approx_bytes).sum::<usize>(),
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => {
                 5 + pairs.iter().map(|(a, b)| a.approx_bytes() + b.approx_bytes()).sum::<usize>()
             }
             Self::Failed(failure) => 5 + failure.text_len(),
-            Self::Error(text) | Self::Number(text) => 5 + text.len(),
+            Self::Error(text) | Self::Number(text) | Self::BigNumber(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
             Self::WithMessages(reply, messages) => {
                 5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
@@ -182,6 +204,12 @@ impl RedisReply {
                 }
             }
             NUMBER => Self::Number(get_text(input)?),
+            BOOLEAN => Self::Boolean(input.read()?),
+            BIG_NUMBER => Self::BigNumber(get_text(input)?),
+            VERBATIM => match input.read::<Bytes>()? {
+                text if VERBATIM_PREFIX_BYTES <= text.len() => Self::Verbatim(text),
+                _ => return Err(DecodeError::OutOfBounds { what: "length of verbatim text" }),
+            },
             FAILED => Self::Failed(Failure::parse(&get_text(input)?)),
             ERROR => Self::Error(get_text(input)?),
             PUBLISHING => {
@@ -197,11 +225,14 @@ impl RedisReply {
 impl Encode for RedisReply {
     fn put(&self, out: &mut impl ByteSink) {
         match self {
-            Self::Nil => NIL.put(out),
+            Self::Nil | Self::NilList => NIL.put(out),
             Self::Done => DONE.put(out),
             Self::Integer(number) => (INTEGER, number).put(out),
             Self::Bytes(bytes) => (BYTES, bytes).put(out),
             Self::Number(number) => put_text(out, NUMBER, number),
+            Self::Boolean(value) => (BOOLEAN, value).put(out),
+            Self::BigNumber(number) => put_text(out, BIG_NUMBER, number),
+            Self::Verbatim(text) => (VERBATIM, text).put(out),
             Self::List(list) => put_list(out, LIST, list),
             Self::Set(list) => put_list(out, SET, list),
             Self::Map(pairs) => put_list(out, MAP, pairs),

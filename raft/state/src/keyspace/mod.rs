@@ -664,6 +664,10 @@ impl KeyspaceReadView<'_> {
         self.now
     }
 
+    pub(crate) fn release(&self) -> ReleaseVersion {
+        self.keyspace.release
+    }
+
     pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.keyspace.get(key)?;
         if let Some(end) = stored.effective_deadline() {

@@ -55,6 +55,9 @@ fn batch_and_reply_encodings_are_stable() {
         RedisReply::Named(vec![(RedisReply::Bytes(static_bytes("a")), RedisReply::List(vec![RedisReply::Nil]))]),
         RedisReply::Set(vec![RedisReply::Bytes(static_bytes("a"))]),
         RedisReply::Failed("no".into()),
+        RedisReply::Boolean(true),
+        RedisReply::BigNumber("12".to_owned()),
+        RedisReply::verbatim(b"md", b"text"),
     ];
     let ran = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
     for result in [WriteResult::ConditionFailed { current: None }, ran] {

@@ -429,12 +429,13 @@ fn format_step(result: &KeyCommandResult) -> String {
 
 fn format_call_reply(output: &RedisReply) -> String {
     match output {
-        RedisReply::Nil => "nil".into(),
+        RedisReply::Nil | RedisReply::NilList => "nil".into(),
+        RedisReply::Boolean(value) => value.to_string(),
         RedisReply::Done => "OK".into(),
         RedisReply::Status(text) => text.clone().into_owned(),
         RedisReply::Integer(number) => number.to_string(),
-        RedisReply::Bytes(bytes) => format!("\"{}\"", bytes.escape_ascii()),
-        RedisReply::Number(text) => text.clone(),
+        RedisReply::Bytes(bytes) | RedisReply::Verbatim(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        RedisReply::Number(text) | RedisReply::BigNumber(text) => text.clone(),
         RedisReply::List(list) => {
             format!("[{}]", list.iter().map(format_call_reply).collect::<Vec<_>>().join(", "))
         }

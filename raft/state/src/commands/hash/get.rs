@@ -153,13 +153,15 @@ pub(crate) const HRANDFIELD: CommandSpec = CommandSpec {
 
 pub(crate) const HSCAN: CommandSpec = CommandSpec {
     name: "HSCAN",
-    synopsis: scan::SCAN_SYNOPSIS,
+    synopsis: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
     summary: "Iterates over a hash. The cursor starts and ends at 0.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
-        scan::parse_collection_scan(args, find_hash_for_scan, |pair| Some(RedisReply::Bytes(pair.value.to_bytes())))
+        scan::parse_collection_scan(args, Some("NOVALUES"), find_hash_for_scan, |pair, _| {
+            Some(RedisReply::Bytes(pair.value.to_bytes()))
+        })
     }),
 };
 

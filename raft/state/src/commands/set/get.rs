@@ -90,10 +90,10 @@ pub(crate) const SRANDMEMBER: CommandSpec = CommandSpec {
 
 pub(crate) const SSCAN: CommandSpec = CommandSpec {
     name: "SSCAN",
-    synopsis: scan::SCAN_SYNOPSIS,
+    synopsis: "key cursor [MATCH pattern] [COUNT count]",
     summary: "Iterates over a set. The cursor starts and ends at 0.",
     category: AclCategory::Set,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
-    handler: CommandHandler::Read(|args| scan::parse_collection_scan(args, Set::find_set_for_scan, |_pair| None)),
+    handler: CommandHandler::Read(|args| scan::parse_collection_scan(args, None, Set::find_set_for_scan, |_, _| None)),
 };

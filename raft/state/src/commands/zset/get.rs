@@ -1,8 +1,11 @@
 //! Reading sorted sets, member by member.
 
+use steadfast_codec::types::ReleaseVersion;
+
 use super::score_to_reply;
-use crate::commands::args::RedisArgParser;
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
+use crate::commands::number::format_float;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -62,6 +65,7 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
 
 pub(crate) const ZRANK: CommandSpec = CommandSpec {
     name: "ZRANK",
+    synopsis: "key member [WITHSCORE]",
     summary: "Returns a member's rank by ascending score.",
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| parse_zrank(args, |_set, rank| rank)),
@@ -73,7 +77,7 @@ pub(crate) const ZREVRANK: CommandSpec = CommandSpec {
     summary: "Returns a member's rank by descending score.",
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| parse_zrank(args, |set, rank| set.len() - 1 - rank)),
-    ..ZSCORE
+    ..ZRANK
 };
 
 pub(crate) const ZRANDMEMBER: CommandSpec = CommandSpec {
@@ -90,13 +94,21 @@ pub(crate) const ZRANDMEMBER: CommandSpec = CommandSpec {
 
 pub(crate) const ZSCAN: CommandSpec = CommandSpec {
     name: "ZSCAN",
-    synopsis: scan::SCAN_SYNOPSIS,
+    synopsis: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
-        scan::parse_collection_scan(args, SortedSet::find_zset_for_scan, |pair| Some(score_reply(pair)))
+        scan::parse_collection_scan(args, Some("NOSCORES"), SortedSet::find_zset_for_scan, |pair, release| {
+            let score = format_float(decode_score(pair.value.bytes()));
+            // A scan's scores are strings, in RESP3 too.
+            Some(if release < ReleaseVersion::V0_3 {
+                RedisReply::Number(score)
+            } else {
+                RedisReply::Bytes(score.into())
+            })
+        })
     }),
 };
 
@@ -106,9 +118,24 @@ fn score_reply(pair: FieldPair<'_>) -> RedisReply {
 
 fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<ReadCommandFn, Failure> {
     let (key, member) = (args.next_key()?, args.next_value()?);
+    let with_score = match args.next_word_uppercased().as_deref() {
+        None => false,
+        Some(_) if 0 < args.remaining() => return Err(args.arity_error()),
+        Some("WITHSCORE") => true,
+        Some(_) => return Err(SYNTAX_ERROR),
+    };
+    if with_score {
+        args.raise_required_release(ReleaseVersion::V0_3);
+    }
     Ok(Box::new(move |view| {
-        let set = view.get_typed::<SortedSet>(&key)?;
-        let rank = set.and_then(|set| Some(shown(set, set.rank(member.as_bytes())?)));
-        Ok(rank.map_or(RedisReply::Nil, RedisReply::from_count))
+        let reply = |set: &SortedSet| {
+            let rank = RedisReply::from_count(shown(set, set.rank(member.as_bytes())?));
+            if with_score {
+                Some(RedisReply::List(vec![rank, score_to_reply(set.score(member.as_bytes())?)]))
+            } else {
+                Some(rank)
+            }
+        };
+        Ok(view.get_typed::<SortedSet>(&key)?.and_then(reply).unwrap_or(RedisReply::Nil))
     }))
 }
