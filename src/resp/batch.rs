@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::clients::RedisClientInfo;
 use super::port::RedisPortState;
 use super::split::sum_or_concat_replies;
+use super::tracking::connection::ActiveTracking;
 
 /// Bytes of calls at which a batch is full.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -37,6 +38,7 @@ pub(super) struct RespShardBatchExecutor<'a> {
     /// The node, acting for its user.
     pub(super) node: &'a Node,
     pub(super) consistency: ReadConsistency,
+    pub(super) tracking: Option<&'a ActiveTracking>,
 }
 
 /// Commands for one shard, in order.
@@ -129,7 +131,7 @@ impl ShardBatch {
         port: &RedisPortState,
         sender: RespShardBatchExecutor<'_>,
     ) -> (Self, ShardBatchOutcome) {
-        let RespShardBatchExecutor { client, node, consistency } = sender;
+        let RespShardBatchExecutor { client, node, consistency, tracking } = sender;
         let has_overflow = !self.commands[0].overflow.is_empty();
         let is_logged = self.has_writes() || has_overflow;
         // They are lent, and put back below.
@@ -163,6 +165,9 @@ impl ShardBatch {
         };
         match &outcome {
             ShardBatchOutcome::Replies(outputs) => {
+                if let Some(tracking) = tracking {
+                    tracking.count_own_writes(&calls, outputs);
+                }
                 port.record_command_stats(&calls, outputs, client, started.elapsed())
             }
             ShardBatchOutcome::Failed(_) => port.record_command_stats(&calls, &[], client, started.elapsed()),

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::reply::{report_reply, too_many_args_error};
+use super::tracking::inbox::InvalidationInbox;
 use crate::access::DEFAULT_USER;
 
 /// The client disconnected, or its connection must close.
@@ -43,6 +44,7 @@ pub(super) struct RedisClientInfo {
     must_close: AtomicBool,
     is_aborted: AtomicBool,
     wakeup: Notify,
+    pub(super) invalidations: InvalidationInbox,
 }
 
 /// A client's self-reported details and last command.
@@ -58,6 +60,8 @@ pub(super) struct RedisClientDetails {
     /// How many channels, patterns and shard channels it listens to.
     pub(super) subscriptions: [usize; 3],
     pub(super) block_state: ClientBlockState,
+    /// Set while it tracks keys: the client that gets the invalidations, or 0 for itself.
+    pub(super) tracking_redirect: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,6 +91,7 @@ impl RedisClientRegistry {
             must_close: AtomicBool::new(false),
             is_aborted: AtomicBool::new(false),
             wakeup: Notify::new(),
+            invalidations: InvalidationInbox::default(),
         });
         self.lock_clients().insert(client.id, Arc::clone(&client));
         client
@@ -94,6 +99,10 @@ impl RedisClientRegistry {
 
     pub(super) fn unregister(&self, client: &RedisClientInfo) {
         self.lock_clients().remove(&client.id);
+    }
+
+    pub(super) fn find(&self, id: u64) -> Option<Arc<RedisClientInfo>> {
+        self.lock_clients().get(&id).cloned()
     }
 
     pub(super) fn connected_count(&self) -> usize {
@@ -217,7 +226,7 @@ impl RedisClientRegistry {
             _ => return Err(too_many_args_error("CLIENT", b"UNBLOCK")),
         };
         let of = parse_integer(of).ok_or(NOT_AN_INTEGER)?;
-        let of = u64::try_from(of).ok().and_then(|of| self.lock_clients().get(&of).cloned());
+        let of = u64::try_from(of).ok().and_then(|of| self.find(of));
         Ok(RedisReply::Integer(of.is_some_and(|client| client.unblock(reply)).into()))
     }
 
@@ -311,8 +320,17 @@ impl RedisClientInfo {
         let Self { id: number, address, local, .. } = self;
         let (age, idle) =
             (now.saturating_sub(self.connected_at), now.saturating_sub(self.last_request_at.load(Relaxed)));
-        let RedisClientDetails { name, user, library, library_version, protocol, command, subscriptions, block_state } =
-            &*self.lock_details();
+        let RedisClientDetails {
+            name,
+            user,
+            library,
+            library_version,
+            protocol,
+            command,
+            subscriptions,
+            block_state,
+            tracking_redirect,
+        } = &*self.lock_details();
         let user = user.as_deref().unwrap_or(DEFAULT_USER);
         let [sub, psub, ssub] = subscriptions;
         let flag = match (block_state, subscriptions) {
@@ -320,10 +338,14 @@ impl RedisClientInfo {
             (ClientBlockState::NotBlocked, [0, 0, 0]) => 'N',
             (ClientBlockState::NotBlocked, _) => 'P',
         };
+        let (flag, redirect) = match tracking_redirect {
+            None => (flag.to_string(), "-1".to_owned()),
+            Some(id) => (format!("{flag}t").replace('N', ""), id.to_string()),
+        };
         writeln!(
             out,
             "id={number} addr={address} laddr={local} name={} age={} idle={} flags={flag} db=0 sub={sub} psub={psub} \
-             ssub={ssub} cmd={} user={user} redir=-1 resp={protocol} lib-name={} lib-ver={}",
+             ssub={ssub} cmd={} user={user} redir={redirect} resp={protocol} lib-name={} lib-ver={}",
             name.escape_ascii(),
             age / 1_000,
             idle / 1_000,

@@ -66,6 +66,7 @@ where
             // Only now: the input may hold more commands than one batch.
             with_login_deadline(deadline, wait_for_input(wire, session, &parser)).await?;
         }
+        session.tracking.after_replies();
     }
 }
 

@@ -1,5 +1,7 @@
 //! Decides how each of a client's commands runs, and runs them in order.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::ReadConsistency;
@@ -22,6 +24,7 @@ use super::pop;
 use super::reply::is_definitely_not_applied;
 use super::session::RedisSession;
 use super::split::{CrossSlotSplitCommand, split_by_slot};
+use super::tracking::connection::push_while;
 use super::transaction::{deep_copy_args, is_fcall};
 use super::wire::BufferedRedisConnection;
 use crate::access::audit::AuditActor;
@@ -65,6 +68,7 @@ impl RedisSession {
                 RespRequest::Command(args) => self.authorize_and_classify(args),
                 RespRequest::TooLarge { name } => self.reject_too_large(&name),
             };
+            self.track(&dispatch);
             match dispatch {
                 ClassifiedRedisCommand::Batched(call) => {
                     // The name of a script or function has become its source, which was not counted.
@@ -81,6 +85,7 @@ impl RedisSession {
                 ClassifiedRedisCommand::Blocking(call, wait) => {
                     // Later commands wait too.
                     self.execute_queued_calls(&mut pipeline, wire).await?;
+                    Box::pin(self.track_blocking(&call, wire)).await?;
                     wire.send_if_large(0).await?;
                     let mut reply = Box::pin(pop::execute_blocking(&call, wait, self, wire)).await?;
                     wire.has_written |= call.is_write() && may_be_applied(&reply);
@@ -97,7 +102,48 @@ impl RedisSession {
                 }
             }
         }
-        self.execute_queued_calls(&mut pipeline, wire).await
+        self.execute_queued_calls(&mut pipeline, wire).await?;
+        if self.tracking.on.is_some() {
+            Box::pin(self.finish_tracking(wire)).await;
+        }
+        Ok(())
+    }
+
+    /// Registers what a command will read and write, before it runs.
+    fn track(&mut self, command: &ClassifiedRedisCommand) {
+        match command {
+            ClassifiedRedisCommand::Batched(call) => self.tracking.before_calls([call]),
+            ClassifiedRedisCommand::Split(split) => self.tracking.before_calls(split.parts.iter().flatten()),
+            ClassifiedRedisCommand::Refused(_) => self.tracking.before_calls([]),
+            ClassifiedRedisCommand::Connection(args) => self.tracking.before_command(args, &self.transaction),
+            ClassifiedRedisCommand::Blocking(..) => {}
+        }
+    }
+
+    /// Does the same for a call that may block, after settling the commands before it.
+    async fn track_blocking(
+        &mut self,
+        call: &RedisCall,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        if self.tracking.on.is_some() {
+            self.finish_tracking(wire).await;
+            wire.send_replies(0).await?;
+            self.tracking.after_replies();
+            self.tracking.before_calls([call]);
+        }
+        Ok(())
+    }
+
+    /// Appends the invalidations that belong with the buffered replies.
+    async fn finish_tracking<S>(&mut self, wire: &mut BufferedRedisConnection<S>) {
+        let Some(on) = &mut self.tracking.on else { return };
+        on.after_writes().await;
+        // Another connection could send them before these replies have left.
+        if on.redirect().is_none() {
+            self.tracking.after_replies();
+        }
+        self.buffer_invalidations(&mut wire.replies);
     }
 
     /// Executes the pending commands, and appends their replies.
@@ -116,11 +162,15 @@ impl RedisSession {
                 in_flight = None;
                 wire.memory.reserve_replies(pipeline.buffered_reply_bytes() + bytes).await?;
             }
-            // A stale read could miss a write of its own pipeline, or a change that `WATCH` has already seen.
-            let must_be_fresh = wire.has_written || self.transaction.is_watching();
+            // A stale read could miss a write of its own pipeline, or a change that `WATCH` or tracking has already seen.
+            let tracking = self.tracking.on.as_deref();
+            let must_be_fresh = wire.has_written || self.transaction.is_watching() || tracking.is_some();
             let consistency = if must_be_fresh { ReadConsistency::Linearizable } else { self.consistency };
-            let sender = RespShardBatchExecutor { client: &self.client, node: &self.login.node, consistency };
-            let round = pipeline.execute_round(&self.port, sender, &mut wire.memory).await;
+            let sender = RespShardBatchExecutor { client: &self.client, node: &self.login.node, consistency, tracking };
+            let round = {
+                let round = pin!(pipeline.execute_round(&self.port, sender, &mut wire.memory));
+                push_while(self.tracking.receiver(self.protocol), round, &mut wire.replies, &mut wire.stream).await
+            };
             drop(in_flight);
             wire.has_written |= pipeline.has_written();
             pipeline.write_replies(&mut wire.replies, self.protocol);
@@ -161,7 +211,11 @@ impl RedisSession {
             let executes = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
             let changes = runs_now
                 .is_some_and(|it| it.has_flag(ConnectionCommandFlag::Publishes) || it.audit_action(args).is_some());
-            let reply = self.run_or_queue_in_multi(command, args).await;
+            let reply = {
+                let receiver = self.tracking.receiver(self.protocol);
+                let reply = pin!(self.run_or_queue_in_multi(command, args));
+                push_while(receiver, reply, &mut wire.replies, &mut wire.stream).await
+            };
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             self.write_reply(&reply, wire);
         }

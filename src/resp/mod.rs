@@ -13,6 +13,7 @@
 //!     pop          blocking pops: BLPOP and similar
 //!     reply        replies -> bytes
 //!     subscriptions  the client's subscriptions and their messages
+//!     tracking     invalidations for the client's cache
 //!   port         state shared by connections
 //!     clients      connected clients
 //!     capacity     memory budgets for requests, replies and open transactions
@@ -50,6 +51,7 @@ mod session;
 mod split;
 mod stats;
 mod subscriptions;
+mod tracking;
 mod transaction;
 mod wire;
 

@@ -18,6 +18,7 @@ use super::clients::{RedisClientInfo, RedisClientRegistry};
 use super::cluster::HttpToRedisClusterPortOffset;
 use super::reply;
 use super::stats::RedisPortStats;
+use super::tracking::table::TrackingTable;
 use crate::access::Authenticator;
 use crate::listener::{ConnectionLimitPolicy, ConnectionTable};
 use crate::memory::ClientMemoryPools;
@@ -46,6 +47,7 @@ pub(crate) struct RedisPortState {
     pub(super) connections: Arc<ConnectionTable>,
     pub(super) wait_queues: Arc<BlockedClientQueues>,
     pub(super) capacity: Arc<RedisPortMemoryBudgets>,
+    pub(super) tracking: Arc<TrackingTable>,
     pub(super) began: Instant,
     stats: Mutex<RedisPortStats>,
 }
@@ -62,6 +64,7 @@ impl RedisPortState {
         let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
         // Cluster clients get redirects.
         let route = if cluster.is_some() { ForwardingMode::Redirect } else { ForwardingMode::Proxy };
+        let capacity = Arc::new(RedisPortMemoryBudgets::new(memory));
         Self {
             node: node.with_forwarding(route),
             authenticator,
@@ -70,7 +73,8 @@ impl RedisPortState {
             clients: Arc::default(),
             connections,
             wait_queues: BlockedClientQueues::new(node.with_forwarding(route), waits_max),
-            capacity: Arc::new(RedisPortMemoryBudgets::new(memory)),
+            tracking: TrackingTable::new(&capacity, memory.limit_bytes),
+            capacity,
             began: Instant::now(),
             stats: Mutex::default(),
         }

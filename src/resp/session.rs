@@ -10,6 +10,7 @@ use super::clients::{RedisClientDetails, RedisClientInfo};
 use super::port::RedisPortState;
 use super::reply::{ReplyBuffer, RespVersion};
 use super::subscriptions::RedisSubscriptions;
+use super::tracking::connection::ConnectionTracking;
 use super::transaction::MultiState;
 use crate::access::ClientLogin;
 
@@ -28,6 +29,7 @@ pub(super) struct RedisSession {
     pub(super) consistency: ReadConsistency,
     pub(super) transaction: MultiState,
     pub(super) subscriptions: RedisSubscriptions,
+    pub(super) tracking: ConnectionTracking,
     pub(super) has_quit: bool,
 }
 
@@ -47,6 +49,7 @@ impl RedisSession {
             consistency: ReadConsistency::default(),
             transaction,
             subscriptions,
+            tracking: ConnectionTracking::default(),
             has_quit: false,
         }
     }
@@ -74,13 +77,21 @@ impl RedisSession {
 
     /// Appends messages for the client. Returns whether there were any.
     pub(super) fn buffer_pubsub_messages(&mut self, replies: &mut ReplyBuffer) -> bool {
-        0 < self.subscriptions.write_messages(replies, self.protocol)
+        self.buffer_invalidations(replies) | (0 < self.subscriptions.write_messages(replies, self.protocol))
+    }
+
+    pub(super) fn buffer_invalidations(&self, replies: &mut ReplyBuffer) -> bool {
+        self.client.invalidations.write(replies, self.protocol, self.subscriptions.is_subscribed())
     }
 
     /// Waits for a message to push, unless there `is_already` one.
     pub(super) async fn wait_for_pubsub_messages(&self, is_already: bool) {
         if !is_already {
-            self.subscriptions.messages_ready().await;
+            tokio::select! {
+                biased;
+                () = self.client.invalidations.filled() => {}
+                () = self.subscriptions.messages_ready() => {}
+            }
         }
     }
 }

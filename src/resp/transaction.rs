@@ -82,6 +82,11 @@ impl MultiState {
         self.queue.is_some()
     }
 
+    /// Returns what the open transaction has queued.
+    pub(super) fn queued(&self) -> Option<(&[RedisCall], &CommandsDeferredAfterExec)> {
+        self.queue.as_ref().map(|queue| (&queue.calls[..], &queue.deferred))
+    }
+
     pub(super) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }

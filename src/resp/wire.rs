@@ -36,7 +36,7 @@ const LINGER_READS_MAX: u64 = 100;
 /// A client's socket and buffers.
 #[derive(Debug)]
 pub(super) struct BufferedRedisConnection<S> {
-    stream: S,
+    pub(super) stream: S,
     pub(super) client: Arc<RedisClientInfo>,
     input: BytesMut,
     pub(super) replies: ReplyBuffer,

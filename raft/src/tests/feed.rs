@@ -1,6 +1,7 @@
 //! Watches at nodes with and without replicas, across restarts and partitions.
 
 use super::*;
+use crate::service::watch::tail::{ChangedKeys, SILENCE_MAX};
 use crate::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
 
 async fn open_watch(host: &SimHost, after: Option<&str>) -> PrefixWatch {
@@ -99,6 +100,49 @@ fn watch_fails_at_a_partitioned_node_and_resumes_elsewhere() {
         let mut resumed = open_watch(&hosts[leader], Some(&watch.resume_token())).await;
         assert_eq!(drain_watch(&mut resumed).await, [written]);
     });
+}
+
+#[test]
+fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
+    for has_replica in [true, false] {
+        with_hosts(4, |hosts, fabric| async move {
+            let one = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2, 3]) };
+            hosts[0].node.init_cluster(one, Instant::now() + PATIENCE).await.expect("all are free");
+            for host in &hosts {
+                host.wait_until_ready().await;
+            }
+            let here = hosts.iter().position(|it| it.node.inner.replicas.get(SHARD).is_some() == has_replica).unwrap();
+            let (tail, reports) = (hosts[here].node.tail_changes().unwrap(), Mutex::new(Vec::new()));
+            let report = |changed: ChangedKeys| match changed {
+                ChangedKeys::Some(keys) => reports.lock().unwrap().extend(keys.into_iter().map(Key::into_bytes)),
+                ChangedKeys::All => reports.lock().unwrap().push("all".into()),
+            };
+            let taken = || std::mem::take(&mut *reports.lock().unwrap());
+            let test = async {
+                write_key(&hosts[0], "before").await;
+                assert!(tail.catch_up(|_| true).await);
+                taken();
+                write_key(&hosts[0], "a").await;
+                assert!(tail.catch_up(|_| true).await);
+                assert_eq!(taken(), ["a"]);
+                sleep(3 * SILENCE_MAX).await;
+                assert_eq!(taken(), [""; 0], "an idle shard is not out of reach");
+                for other in (0..4).filter(|other| *other != here) {
+                    fabric.partition(&format!("m{here}"), &format!("m{other}"));
+                }
+                for _ in 0..3 {
+                    sleep(SILENCE_MAX + Duration::from_millis(5)).await;
+                    assert!(taken().contains(&"all".into()));
+                }
+                assert!(!tail.catch_up(|_| true).await);
+            };
+            tokio::select! {
+                biased;
+                () = tail.run(report) => unreachable!("it never returns"),
+                () = test => {}
+            }
+        });
+    }
 }
 
 /// Equal seeds make equal clusters: the second is the first, restored from before the write.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, subcommand_arity_error};
+use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
+use super::tracking;
 use crate::access::{self, LoginError};
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
-use crate::resp::command::ConnectionCommandHandler::Immediate;
+use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
@@ -21,9 +22,9 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
+    RedisSubcommandSpec("CACHING", 1..=1, &[], Immediate(tracking::client_caching)),
     RedisSubcommandSpec("GETNAME", 0..=0, &[], Immediate(client_getname)),
-    // Nothing is tracked.
-    RedisSubcommandSpec("GETREDIR", 0..=0, &[], Immediate(|_| Ok(RedisReply::Integer(-1)))),
+    RedisSubcommandSpec("GETREDIR", 0..=0, &[], Immediate(tracking::client_getredir)),
     RedisSubcommandSpec("ID", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.client.id)))),
     RedisSubcommandSpec("INFO", 0..=0, &[], Immediate(client_info)),
     RedisSubcommandSpec("KILL", 0..=UNLIMITED_ARGS, &[Admin, Audit("CLIENT KILL")], Immediate(client_kill)),
@@ -33,7 +34,8 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("REPLY", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
     RedisSubcommandSpec("SETINFO", 2..=2, &[], Immediate(client_setinfo)),
     RedisSubcommandSpec("SETNAME", 1..=1, &[], Immediate(client_setname)),
-    RedisSubcommandSpec("TRACKING", 0..=UNLIMITED_ARGS, &[], Immediate(client_tracking)),
+    RedisSubcommandSpec("TRACKING", 1..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(tracking::client_tracking(it)))),
+    RedisSubcommandSpec("TRACKINGINFO", 0..=0, &[], Immediate(tracking::client_trackinginfo)),
     RedisSubcommandSpec("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_unblock(it.args))),
 ];
 
@@ -89,6 +91,7 @@ async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &
     })?;
     session.login_deadline = None;
     session.subscriptions.node = session.login.node.clone();
+    session.tracking.set_user(&session.login.node);
     session.client.lock_details().user.clone_from(&session.login.actor.user);
     Ok(RedisReply::Done)
 }
@@ -179,14 +182,6 @@ fn client_kill(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     accept_noop_setting(it.args, &["ON", "OFF"]).ok_or_else(|| unknown_or_wrong_arity(&it.argv[1]))
-}
-
-fn client_tracking(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    accept_noop_setting(it.args, &["OFF"]).ok_or_else(|| match it.args {
-        [] => subcommand_arity_error("CLIENT", &it.argv[1]),
-        [_] => unknown_or_wrong_arity(&it.argv[1]),
-        _ => SYNTAX_ERROR,
-    })
 }
 
 /// Accepts a setting that changes nothing here, if its only argument is one of `values`.

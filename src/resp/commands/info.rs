@@ -91,6 +91,8 @@ fn write_clients_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     lines.add("connected_clients", port.clients.connected_count());
     lines.add("maxclients", port.connections.connections_max);
     lines.add("blocked_clients", port.wait_queues.blocked_count());
+    let names = ["tracking_clients", "tracking_total_keys", "tracking_total_prefixes"];
+    names.into_iter().zip(port.tracking.counts()).for_each(|(name, count)| lines.add(name, count));
 }
 
 fn write_memory_section(port: &RedisPortState, lines: &mut InfoSectionText) {

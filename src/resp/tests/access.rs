@@ -167,6 +167,23 @@ fn a_subscription_ends_when_its_user_loses_the_command() {
 }
 
 #[test]
+fn tracking_reveals_no_forbidden_key() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        assert_eq!(admin.run_inline("ACL SETUSER ada on >pw ~app:* +@all\r\nCLIENT ID").await, "+OK :1");
+        let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
+        for options in ["BCAST", "BCAST PREFIX app", "BCAST PREFIX app: PREFIX b", "REDIRECT 1"] {
+            let reply = ada.run_inline(&format!("CLIENT TRACKING ON {options}")).await;
+            assert!(reply.starts_with("-NOPERM"), "{options}: {reply}");
+        }
+        assert!(ada.run_inline("HELLO 3\r\nCLIENT TRACKING ON BCAST PREFIX app:").await.ends_with("+OK"));
+        assert_eq!(admin.run_inline("ACL SETUSER ada resetkeys").await, "+OK");
+        let rest = tokio::time::timeout(Duration::from_secs(2), ada.read_to_end()).await;
+        assert!(rest.is_ok(), "it is disconnected");
+    });
+}
+
+#[test]
 fn a_client_that_never_logs_in_is_disconnected() {
     with_auth_port(1, async |port| {
         let (mut user, began) = (RespTestClient::connect_and_log_in(&port, "reader").await, Instant::now());

@@ -32,6 +32,7 @@ mod memory;
 mod pipelines;
 mod pops;
 mod scripts;
+mod tracking;
 mod transactions;
 
 /// The buffer size of a client's connection.

@@ -38,6 +38,7 @@ use crate::node::replicas::LocalReplicas;
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 
 mod remote;
+pub mod tail;
 
 pub(crate) struct ChangeFeed {
     ctx: Arc<NodeContext>,

@@ -1,0 +1,265 @@
+//! Client-side caching.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+const FLUSH: &str = ">2 $10 invalidate _";
+
+fn invalidate(key: &str) -> String {
+    format!(">2 $10 invalidate *1 ${} {key}", key.len())
+}
+
+impl RespTestClient {
+    async fn connect_and_track(port: &Arc<RedisPortState>, options: &str) -> Self {
+        let mut client = Self::connect(port);
+        let replies = client.run_inline(&format!("HELLO 3\r\nCLIENT TRACKING ON {options}")).await;
+        assert!(replies.ends_with("+OK"), "{replies}");
+        client
+    }
+
+    /// Returns what arrives until the connection is quiet.
+    async fn pushes(&mut self) -> String {
+        let mut read = Vec::new();
+        while let Ok(bytes) = timeout(Duration::from_millis(300), self.stream.read_buf(&mut read)).await {
+            assert_ne!(bytes.unwrap(), 0, "closed");
+        }
+        String::from_utf8(read).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the replies to commands, and the pushes that follow.
+    async fn run_tracked(&mut self, commands: &str) -> String {
+        self.send(format!("{commands}\r\n")).await;
+        self.pushes().await
+    }
+}
+
+#[test]
+fn every_kind_of_read_is_invalidated_once_by_every_kind_of_change() {
+    with_port(3, async |port| {
+        let (mut cache, mut other) =
+            (RespTestClient::connect_and_track(&port, "").await, RespTestClient::connect(&port));
+        for (setup, read, change) in [
+            ("DEL k", "GET k", "SET k 1"),
+            ("SET k 1", "MGET x k y", "DEL k"),
+            ("SET k 1", "MULTI\r\nSTRLEN k\r\nEXEC", "EVAL \"redis.call('INCR', KEYS[1])\" 1 k"),
+            ("SET k 1", "EVAL \"return redis.call('GET', KEYS[1])\" 1 k", "RENAME k {k}2"),
+            ("SET k 1 PX 900", "EXISTS k", "PING"),
+            ("HSET k f 1 g 2\r\nHPEXPIRE k 900 FIELDS 1 f", "HGETALL k", "PING"),
+        ] {
+            other.run_inline(setup).await;
+            cache.pushes().await;
+            assert!(!cache.run_tracked(read).await.contains("invalidate"), "{read}");
+            other.run_inline(change).await;
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(cache.pushes().await, invalidate("k"), "{read}");
+            other.run_inline("SET k 2\r\nDEL k").await;
+            assert_eq!(cache.pushes().await, "");
+        }
+        cache.run_tracked("GET k").await;
+        other.run_inline("FLUSHALL").await;
+        assert_eq!(cache.pushes().await, FLUSH);
+        cache.run_tracked("GET k\r\nCLIENT TRACKING OFF").await;
+        other.run_inline("SET k 1").await;
+        assert_eq!((cache.pushes().await.as_str(), port.tracking.counts()), ("", [0; 3]));
+    });
+}
+
+#[test]
+fn a_gap_in_the_history_invalidates_everything() {
+    with_port(1, async |port| {
+        let (mut cache, mut other) =
+            (RespTestClient::connect_and_track(&port, "").await, RespTestClient::connect(&port));
+        let fill =
+            format!("for i = 0, {} do redis.call('SET', i, 1) end", steadfast_codec::limits::DELETED_WITH_EVENTS_MAX);
+        assert_eq!(other.run_inline(&format!("EVAL \"{fill}\" 0")).await, "$-1");
+        cache.pushes().await;
+        assert_eq!(cache.run_tracked("GET 7").await, "$1 1");
+        other.run_inline("FLUSHALL").await;
+        assert_eq!(cache.pushes().await, FLUSH);
+    });
+}
+
+#[test]
+fn the_reply_to_an_own_write_comes_with_its_invalidation() {
+    with_port(3, async |port| {
+        let mut cache = RespTestClient::connect_and_track(&port, "").await;
+        for (write, expected) in [
+            ("SET k 1", ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n"),
+            ("FLUSHALL", ">2\r\n$10\r\ninvalidate\r\n_\r\n"),
+        ] {
+            cache.run_tracked("GET k").await;
+            cache.send(format!("{write}\r\n")).await;
+            let mut read = Vec::with_capacity(100);
+            cache.stream.read_buf(&mut read).await.unwrap();
+            assert_eq!(String::from_utf8(read).unwrap(), format!("+OK\r\n{expected}"));
+        }
+    });
+}
+
+#[test]
+fn an_invalidation_that_overtakes_its_reply_is_repeated() {
+    with_port(1, async |port| {
+        let mut other = RespTestClient::connect(&port);
+        for options in ["", "BCAST"] {
+            other.run_inline("DEL s\r\nXADD s 1-1 f v").await;
+            let mut cache = RespTestClient::connect_and_track(&port, options).await;
+            assert_eq!(cache.run_tracked("XREAD BLOCK 0 STREAMS s $").await, "");
+            other.run_inline("XDEL s 1-1").await;
+            assert_eq!(cache.pushes().await, invalidate("s"));
+            cache.pushes().await;
+            other.run_inline("CLIENT UNBLOCK 3\r\nCLIENT UNBLOCK 4").await;
+            assert_eq!(cache.pushes().await, format!("_ {}", invalidate("s")));
+        }
+    });
+}
+
+#[test]
+fn optin_and_optout_choose_reads_and_whole_transactions() {
+    with_port(1, async |port| {
+        let mut other = RespTestClient::connect(&port);
+        for (options, reads, tracked) in [
+            ("OPTIN", "GET a\r\nCLIENT CACHING YES\r\nGET b\r\nGET c", "b"),
+            ("OPTIN", "CLIENT CACHING YES\r\nMULTI\r\nGET a\r\nGET b\r\nEXEC\r\nGET c", "a b"),
+            ("OPTIN", "MULTI\r\nCLIENT CACHING YES\r\nGET a\r\nEXEC\r\nGET c", "a"),
+            ("OPTIN", "CLIENT CACHING YES\r\nPING\r\nGET a", ""),
+            ("OPTOUT", "GET a\r\nCLIENT CACHING NO\r\nGET b\r\nGET c", "a c"),
+            ("OPTOUT", "MULTI\r\nCLIENT CACHING NO\r\nEXEC\r\nGET c", "c"),
+        ] {
+            let mut cache = RespTestClient::connect_and_track(&port, options).await;
+            cache.run_tracked(reads).await;
+            other.run_inline("MSET a 1 b 1 c 1").await;
+            let expected: Vec<_> = tracked.split_whitespace().map(invalidate).collect();
+            assert_eq!(cache.pushes().await, expected.join(" "), "{reads}");
+        }
+        let late = other.run_tracked("HELLO 3\r\nMULTI\r\nCLIENT TRACKING ON\r\nGET a\r\nEXEC").await;
+        assert!(late.ends_with(FLUSH), "the read came too early to be tracked: {late}");
+    });
+}
+
+#[test]
+fn broadcasts_are_grouped_by_prefix_and_redirected() {
+    with_port(1, async |port| {
+        let [mut receiver, mut cache, mut other] = [(); 3].map(|()| RespTestClient::connect(&port));
+        assert!(receiver.run_tracked("CLIENT ID\r\nSUBSCRIBE __redis__:invalidate").await.starts_with(":2 "));
+        assert_eq!(cache.run_inline("CLIENT TRACKING ON BCAST PREFIX a PREFIX b REDIRECT 2").await, "+OK");
+        other.run_inline("MSET a1 1 b1 1 a2 1 c 1").await;
+        let message = "*3 $7 message $20 __redis__:invalidate";
+        assert_eq!(receiver.pushes().await, format!("{message} *2 $2 a1 $2 a2 {message} *1 $2 b1"));
+        assert!(cache.run_inline("HELLO 3\r\nCLIENT INFO").await.contains(" redir=2 "));
+        drop(receiver);
+        cache.pushes().await;
+        other.run_inline("SET a1 2").await;
+        assert_eq!(cache.pushes().await, ">2 $21 tracking-redir-broken :2");
+        let info = "%3 $5 flags ~3 $2 on $5 bcast $15 broken_redirect $8 redirect :2 $8 prefixes *2 $1 a $1 b";
+        assert_eq!(cache.run_inline("CLIENT TRACKINGINFO").await, info);
+    });
+}
+
+#[test]
+fn noloop_drops_only_the_connections_own_writes() {
+    with_port(1, async |port| {
+        let mut other = RespTestClient::connect(&port);
+        let mut cache = RespTestClient::connect_and_track(&port, "BCAST NOLOOP").await;
+        // Each is run twice, and may change nothing the second time.
+        for write in [
+            "SET k 1",
+            "SETEX k 99 1",
+            "PSETEX k 99000 1",
+            "MSET k 1",
+            "INCR k",
+            "DECR k",
+            "INCRBY k 0",
+            "DECRBY k 0",
+            "SETNX k 1",
+            "HSETNX k f 1",
+            "SADD k m",
+            "ZADD k 1 m",
+            "LPUSH k e",
+            "RPUSH k e",
+            "DEL k",
+            "UNLINK k",
+        ] {
+            let replies = cache.run_tracked(&format!("{write}\r\n{write}\r\nDEL k")).await;
+            assert!(!replies.contains("invalidate"), "{write}: {replies}");
+        }
+        // The other client's write falls between the start of these and their replies.
+        for write in ["SET k 1", "SETNX k 1", "SET k 1 NX", "DEL none", "SET none 1 PXAT 1"] {
+            let key = write.split(' ').nth(1).unwrap();
+            other.run_inline("SET k 0\r\nDEL none").await;
+            cache.pushes().await;
+            cache.send(format!("{write}\r\n")).await;
+            other.run_inline(&format!("SET {key} 2")).await;
+            assert!(cache.pushes().await.ends_with(&invalidate(key)), "{write}");
+        }
+    });
+}
+
+#[test]
+fn a_full_table_invalidates_the_keys_that_it_drops() {
+    with_port_and_memory(1, &ClientMemoryPools::new(Some(1 << 20)), async |port| {
+        let mut cache = RespTestClient::connect_and_track(&port, "").await;
+        let mut invalidated = 0;
+        for batch in 0..20 {
+            let keys: Vec<_> = (0..50).map(|n| format!("{batch}:{n}")).collect();
+            invalidated += cache.run_tracked(&format!("MGET {}", keys.join(" "))).await.matches("invalidate").count();
+        }
+        let [_, tracked, _] = port.tracking.counts();
+        assert!(tracked < 400, "{tracked}");
+        assert_eq!(tracked + invalidated, 1_000);
+    });
+}
+
+/// A model of a client's cache, whose reads and own writes race with another client's writes.
+#[test]
+fn no_cached_value_outlives_a_change() {
+    with_port(2, async |port| {
+        let (mut random, mut other) = (StdRng::seed_from_u64(1), RespTestClient::connect(&port));
+        for options in ["", "NOLOOP", "BCAST NOLOOP"] {
+            let (mut client, mut cache) = (RespTestClient::connect_and_track(&port, options).await, BTreeMap::new());
+            for _ in 0..25 {
+                let [own, read, written] = [(); 3].map(|()| ["a", "b"][random.random_range(0..2)]);
+                other.send(format!("INCR {written}\r\n")).await;
+                sleep(Duration::from_millis(random.random_range(0..3))).await;
+                cache.remove(own);
+                let replies = client.run_tracked(&format!("INCR {own}\r\nGET {read}")).await;
+                let value = replies.split(' ').skip(1).take_while(|word| *word != ">2").last().unwrap();
+                cache.insert(read, value.to_owned());
+                cache.retain(|key, _| !replies.contains(&format!(" $1 {key}")));
+                other.pushes().await;
+                for (key, value) in &cache {
+                    let stored = other.run_inline(&format!("GET {key}")).await.replace("$-1", "_");
+                    assert_eq!(stored.split(' ').next_back(), Some(value.as_str()), "{options}: {replies}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn tracking_options_get_the_replies_of_redis() {
+    let retry = "before disabling tracking for this client, and then re-enabling it with a different mode.";
+    let overlap = "Prefixes for a single client must not overlap.";
+    check_replies(&[
+        ("CLIENT TRACKINGINFO", "*6 $5 flags *1 $3 off $8 redirect :-1 $8 prefixes *0"),
+        ("CLIENT TRACKING MAYBE", "-ERR syntax error"),
+        ("CLIENT TRACKING ON PREFIX a", "-ERR PREFIX option requires BCAST mode to be enabled"),
+        ("CLIENT TRACKING ON REDIRECT 99", "-ERR The client ID you want redirect to does not exist"),
+        ("CLIENT TRACKING ON BCAST OPTIN", "-ERR OPTIN and OPTOUT are not compatible with BCAST"),
+        ("CLIENT TRACKING ON OPTIN\r\nCLIENT GETREDIR", "+OK :0"),
+        ("CLIENT CACHING NO", "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."),
+        ("CLIENT TRACKING ON OPTOUT", &format!("-ERR You can't switch OPTIN/OPTOUT mode {retry}")),
+        ("CLIENT TRACKING ON BCAST", &format!("-ERR You can't switch BCAST mode on/off {retry}")),
+        ("RESET\r\nCLIENT GETREDIR\r\nCLIENT TRACKING ON BCAST PREFIX a", "+RESET :-1 +OK"),
+        (
+            "CLIENT TRACKING ON BCAST PREFIX ab",
+            &format!("-ERR Prefix 'ab' overlaps with an existing prefix 'a'. {overlap}"),
+        ),
+        // It could not tell an invalidation from a reply.
+        ("SET a 1\r\nGET a", "+OK $1 1"),
+    ]);
+}

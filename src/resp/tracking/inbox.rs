@@ -1,0 +1,118 @@
+//! The invalidations that wait to be sent on a connection.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use steadfast_state::entry::call::RedisReply;
+
+use crate::listener::MemoryReservation;
+use crate::resp::reply::{ReplyBuffer, RespVersion, count_reply, text_reply};
+
+/// Memory that a key takes in an inbox or in the table, besides its name.
+pub(super) const KEY_OVERHEAD_BYTES: usize = 96;
+/// Most bytes of keys in an inbox. With more, its client is told to drop everything.
+const INBOX_BYTES_MAX: usize = 1 << 20;
+/// Where RESP2 clients get invalidations.
+const CHANNEL: &str = "__redis__:invalidate";
+
+/// Takes no lock and no memory while it is empty.
+#[derive(Debug, Default)]
+pub(in crate::resp) struct InvalidationInbox {
+    waiting: Mutex<Option<Box<WaitingInvalidations>>>,
+    is_filled: AtomicBool,
+    waker: AtomicWaker,
+}
+
+#[derive(Debug, Default)]
+struct WaitingInvalidations {
+    /// Each key follows the `BCAST` prefix that it matches. The keys of a prefix share a message.
+    keys: BTreeSet<(Option<Bytes>, Bytes)>,
+    bytes: usize,
+    memory: Option<MemoryReservation>,
+    is_all: bool,
+    /// The client that was to get this one's invalidations, and has gone.
+    broken_redirect: Option<u64>,
+}
+
+impl InvalidationInbox {
+    pub(super) fn add_key(&self, prefix: Option<Bytes>, key: &Bytes, reserve: impl FnOnce() -> MemoryReservation) {
+        self.update(|waiting| {
+            if waiting.is_all || !waiting.keys.insert((prefix, key.clone())) {
+                return;
+            }
+            waiting.bytes += key.len() + KEY_OVERHEAD_BYTES;
+            if INBOX_BYTES_MAX < waiting.bytes || !waiting.memory.get_or_insert_with(reserve).try_resize(waiting.bytes)
+            {
+                waiting.replace_by_all();
+            }
+        });
+    }
+
+    pub(super) fn add_all(&self) {
+        self.update(WaitingInvalidations::replace_by_all);
+    }
+
+    pub(super) fn add_broken_redirect(&self, id: u64) {
+        self.update(|waiting| waiting.broken_redirect = Some(id));
+    }
+
+    fn update(&self, change: impl FnOnce(&mut WaitingInvalidations)) {
+        let mut waiting = self.lock();
+        change(waiting.get_or_insert_default());
+        self.is_filled.store(true, Ordering::Release);
+        drop(waiting);
+        self.waker.wake();
+    }
+
+    /// Waits until it holds something. Only its connection may wait.
+    pub(in crate::resp) async fn filled(&self) {
+        poll_fn(|context| {
+            self.waker.register(context.waker());
+            if self.is_filled.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Moves all that it holds to `replies`, and returns whether there was anything. As in Redis, a RESP2 client that
+    /// is no subscriber gets nothing: it would take it for a reply.
+    pub(in crate::resp) fn write(&self, replies: &mut ReplyBuffer, protocol: RespVersion, is_subscribed: bool) -> bool {
+        if !self.is_filled.load(Ordering::Acquire) {
+            return false;
+        }
+        let mut locked = self.lock();
+        self.is_filled.store(false, Ordering::Release);
+        let taken = locked.take();
+        drop(locked);
+        let Some(waiting) = taken.filter(|_| protocol == RespVersion::Resp3 || is_subscribed) else { return false };
+        let mut push = |keys| match protocol {
+            RespVersion::Resp3 => replies.put_push(&[text_reply("invalidate"), keys], protocol),
+            RespVersion::Resp2 => replies.put_push(&[text_reply("message"), text_reply(CHANNEL), keys], protocol),
+        };
+        if waiting.is_all {
+            push(RedisReply::Nil);
+        }
+        let keys = Vec::from_iter(waiting.keys);
+        for keys in keys.chunk_by(|a, b| a.0.is_some() && a.0 == b.0) {
+            push(RedisReply::List(keys.iter().map(|(_, key)| RedisReply::Bytes(key.clone())).collect()));
+        }
+        if let (Some(id), RespVersion::Resp3) = (waiting.broken_redirect, protocol) {
+            replies.put_push(&[text_reply("tracking-redir-broken"), count_reply(id)], protocol);
+        }
+        true
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Box<WaitingInvalidations>>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WaitingInvalidations {
+    fn replace_by_all(&mut self) {
+        *self = Self { is_all: true, broken_redirect: self.broken_redirect, ..Self::default() };
+    }
+}

@@ -1,0 +1,21 @@
+//! `CLIENT TRACKING`: tells clients that cache values when to drop them (decision 26).
+//!
+//! ```text
+//!   connection   registers its reads --> table <-- the tail of all shards' changes
+//!                                          |
+//!   the same or another connection  <--  inbox
+//! ```
+//!
+//! A client never keeps a value without an invalidation following any later change:
+//!
+//! 1. A key is registered before it is read, and the read is linearizable. So every change that the read misses is
+//!    reported after the registration.
+//! 2. An invalidation that may have overtaken the reply about its key is repeated after that reply.
+//! 3. What the table or an inbox has no room for is invalidated, never forgotten.
+//! 4. The reply to a connection's own write waits for the invalidations that the write causes.
+//! 5. `NOLOOP` drops the events of a key only if there are no more than the connection has surely caused.
+
+pub(super) mod connection;
+pub(super) mod inbox;
+mod own_writes;
+pub(super) mod table;
