@@ -1,0 +1,115 @@
+"""Throw-away servers on loopback. Each runs for the length of a `with` block."""
+
+import json
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+HOST = "127.0.0.1"
+
+
+def call(port: int, command: str) -> None:
+    """Sends a command that must succeed."""
+    with socket.create_connection((HOST, port), timeout=30) as connection:
+        connection.sendall(f"{command}\r\n".encode())
+        reply = connection.makefile().readline()
+    if not reply.startswith("+"):
+        raise ConnectionError(f"{command} on port {port}: {reply!r}")
+
+
+def require_free(port: int) -> None:
+    """The checks delete all keys, so they must never reach a server that was there before."""
+    try:
+        socket.create_server((HOST, port)).close()
+    except OSError as error:
+        sys.exit(f"cannot listen on port {port}: {error.strerror}; choose others with --base-port")
+
+
+def await_port(port: int, process: subprocess.Popen, log: Path) -> None:
+    while process.poll() is None:
+        with socket.socket() as probe:
+            if probe.connect_ex((HOST, port)) == 0:
+                return
+        time.sleep(0.05)
+    sys.exit(f"{log.read_text()}\nthe server for port {port} exited")
+
+
+class Redis:
+    def __init__(self, program: str, folder: Path, port: int):
+        self.program, self.log, self.port = program, folder / "redis.log", port
+        version = subprocess.check_output([program, "--version"], text=True)
+        self.name = re.sub(r"(?s) server v=(\S+).*", r" \1", version)
+
+    def __enter__(self) -> "Redis":
+        require_free(self.port)
+        self.process = subprocess.Popen([self.program, "--bind", HOST, "--port", str(self.port), "--save", "",
+                                         "--dir", self.log.parent, "--logfile", self.log])
+        await_port(self.port, self.process, self.log)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+class Cluster:
+    """Nodes 1 to `nodes`, with default settings."""
+
+    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int):
+        self.binary, self.folder, self.base_port, self.shards = binary, folder, base_port, shards
+        self.ids = range(1, nodes + 1)
+        self.redis_ports = [self.ports(node)["redis"] for node in self.ids]
+        self.processes: dict[int, subprocess.Popen] = {}
+
+    def ports(self, node: int) -> dict[str, int]:
+        return {name: self.base_port + 10 * i + node for i, name in enumerate(["http", "peer", "redis"])}
+
+    def __enter__(self) -> "Cluster":
+        try:
+            for node in self.ids:
+                self.start(node)
+            peers = [f"--node={HOST}:{self.ports(node)['peer']}" for node in self.ids]
+            self.cli("cluster", "init", f"--shards={self.shards}", *peers)
+            self.await_healthy()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for node in self.processes:
+            self.kill(node)
+            shutil.rmtree(self.folder / f"node-{node}", ignore_errors=True)
+
+    def start(self, node: int) -> None:
+        ports, log = self.ports(node), self.folder / f"node-{node}.log"
+        for port in ports.values():
+            require_free(port)
+        addresses = [f"--{name}={HOST}:{port}" for name, port in ports.items()]
+        with open(log, "a") as output:
+            self.processes[node] = subprocess.Popen(
+                [self.binary, "start", "--data", self.folder / f"node-{node}", *addresses], stdout=output, stderr=output)
+        await_port(ports["http"], self.processes[node], log)
+
+    def kill(self, node: int) -> None:
+        self.processes[node].kill()
+        self.processes[node].wait()
+
+    def cli(self, *words: str) -> str:
+        endpoints = [f"--endpoint=http://{HOST}:{self.ports(node)['http']}" for node in self.ids]
+        done = subprocess.run([self.binary, *endpoints, "-o", "json", *words], capture_output=True, text=True)
+        if done.returncode:
+            sys.exit(f"steadfast {' '.join(words)}: {done.stdout}{done.stderr}the logs are in {self.folder}")
+        return done.stdout
+
+    def await_healthy(self) -> None:
+        self.cli("cluster", "wait", "--for", "healthy", "--timeout", "60s")
+
+    def make_leader(self, node: int) -> None:
+        """Makes the node lead shard 0."""
+        if json.loads(self.cli("shard", "show", "0"))["leader"] != node:
+            self.cli("shard", "transfer-leader", "0", "--to", str(node))
