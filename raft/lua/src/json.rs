@@ -2,20 +2,127 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, LuaString, Table, Value};
+use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use super::{ScriptRunState, error_with_location};
 
 /// Maximum table nesting: each level uses the thread's stack.
 const DEPTH_MAX: usize = 128;
-/// A sparse array may have this length, or twice its item count. Gaps are `null`.
-const SPARSE_ARRAY_LEN: usize = 10;
+/// Digits of a number, as in Lua.
+const PRECISION_MAX: usize = 14;
 /// Bytes of a string that are written between checks of the limits.
 const LIMIT_CHECK_BYTES: usize = 4 << 10;
+
+const OFF: usize = 0;
+const ON: usize = 1;
+const NULL: usize = 2;
+const CHOICES: [&str; 3] = ["off", "on", "null"];
+
+/// What a script has set. A choice is an index of [`CHOICES`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JsonSettings {
+    /// Whether an array that is too sparse becomes an object, rather than an error.
+    sparse_convert: usize,
+    /// An array may be this many times as long as its item count; 0: any. Gaps are `null`.
+    sparse_ratio: usize,
+    /// It may always have this length.
+    sparse_safe_len: usize,
+    encode_depth_max: usize,
+    decode_depth_max: usize,
+    precision: usize,
+    /// It has no effect.
+    keep_buffer: usize,
+    encode_invalid_numbers: usize,
+    decode_invalid_numbers: usize,
+}
+
+impl Default for JsonSettings {
+    fn default() -> Self {
+        Self {
+            sparse_convert: OFF,
+            sparse_ratio: 2,
+            sparse_safe_len: 10,
+            encode_depth_max: DEPTH_MAX,
+            decode_depth_max: DEPTH_MAX,
+            precision: PRECISION_MAX,
+            keep_buffer: ON,
+            encode_invalid_numbers: OFF,
+            decode_invalid_numbers: ON,
+        }
+    }
+}
+
+/// The values of a setting: a choice up to this one, or an integer in this range.
+#[derive(Clone, Copy, Debug)]
+enum SettingValues {
+    Choice(usize),
+    Integer(usize, usize),
+}
+
+type JsonSetting = (fn(&mut JsonSettings) -> &mut usize, SettingValues);
+
+const FLAG: SettingValues = SettingValues::Choice(ON);
+const LEN: SettingValues = SettingValues::Integer(0, 0x7fff_ffff);
+const DEPTH: SettingValues = SettingValues::Integer(1, 0x7fff_ffff);
+
+/// The functions that change settings, one for each argument, and return them.
+const SETTERS: &[(&str, &[JsonSetting])] = &[
+    (
+        "encode_sparse_array",
+        &[(|it| &mut it.sparse_convert, FLAG), (|it| &mut it.sparse_ratio, LEN), (|it| &mut it.sparse_safe_len, LEN)],
+    ),
+    ("encode_max_depth", &[(|it| &mut it.encode_depth_max, DEPTH)]),
+    ("decode_max_depth", &[(|it| &mut it.decode_depth_max, DEPTH)]),
+    ("encode_number_precision", &[(|it| &mut it.precision, SettingValues::Integer(1, PRECISION_MAX))]),
+    ("encode_keep_buffer", &[(|it| &mut it.keep_buffer, FLAG)]),
+    ("encode_invalid_numbers", &[(|it| &mut it.encode_invalid_numbers, SettingValues::Choice(NULL))]),
+    ("decode_invalid_numbers", &[(|it| &mut it.decode_invalid_numbers, FLAG)]),
+];
+
+impl SettingValues {
+    fn parse(self, arg: &Value) -> Result<usize, String> {
+        match (self, arg) {
+            (Self::Choice(_), Value::Boolean(is_on)) => Ok(usize::from(*is_on)),
+            (Self::Choice(last), arg) => {
+                let found = CHOICES[..=last].iter().position(|name| arg.as_string().is_some_and(|it| it == name));
+                found.ok_or_else(|| "invalid option".to_owned())
+            }
+            (Self::Integer(min, max), arg) => {
+                let number = arg.as_usize().filter(|number| (min..=max).contains(number));
+                number.ok_or_else(|| format!("expected integer between {min} and {max}"))
+            }
+        }
+    }
+
+    fn to_lua(self, lua: &Lua, value: usize) -> mlua::Result<Value> {
+        match (self, value) {
+            (Self::Choice(_), OFF | ON) => Ok(Value::Boolean(value == ON)),
+            (Self::Choice(_), _) => lua.pack(CHOICES[value]),
+            (Self::Integer(..), _) => lua.pack(value),
+        }
+    }
+}
 
 pub(super) fn create_cjson_library(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let (writing, reading) = (Rc::clone(running), Rc::clone(running));
+    for (name, settings) in SETTERS {
+        let running = Rc::clone(running);
+        let set = move |lua: &Lua, args: MultiValue| {
+            let (mut all, mut values) = (running.json.get(), MultiValue::new());
+            for (at, (field, allowed)) in settings.iter().enumerate() {
+                if let Some(arg) = args.get(at).filter(|arg| !arg.is_nil()) {
+                    let refuse =
+                        |why| error_with_location(lua, &format!("bad argument #{} to '{name}' ({why})", at + 1));
+                    *field(&mut all) = allowed.parse(arg).map_err(refuse)?;
+                }
+                values.push_back(allowed.to_lua(lua, *field(&mut all))?);
+            }
+            running.json.set(all);
+            Ok(values)
+        };
+        library.set(*name, lua.create_function(set)?)?;
+    }
     let encode = move |lua: &Lua, value: Value| {
         let mut writer = JsonEncoder { lua, running: &writing, out: Vec::new() };
         writer.put_value(&value, 0)?;
@@ -32,6 +139,8 @@ pub(super) fn create_cjson_library(lua: &Lua, running: &Rc<ScriptRunState>) -> m
     };
     library.set("encode", lua.create_function(encode)?)?;
     library.set("decode", lua.create_function(decode)?)?;
+    library.set("_NAME", "cjson")?;
+    library.set("_VERSION", "2.1.0")?;
     library.set("null", Value::NULL)?;
     Ok(library)
 }
@@ -52,11 +161,11 @@ impl JsonEncoder<'_> {
             Value::Boolean(flag) => self.out.extend(flag.to_string().bytes()),
             Value::Integer(_) | Value::Number(_) => self.put_number(value)?,
             Value::String(text) => self.put_string(&text.as_bytes())?,
-            Value::Table(_) if depth == DEPTH_MAX => {
+            Value::Table(_) if depth == DEPTH_MAX.min(self.running.json.get().encode_depth_max) => {
                 let why = format!("Cannot serialise, excessive nesting ({})", depth + 1);
                 return Err(error_with_location(self.lua, &why));
             }
-            Value::Table(table) => match table_len_if_json_array(self.lua, table)? {
+            Value::Table(table) => match table_len_if_json_array(self.lua, table, self.running.json.get())? {
                 Some(places) => {
                     self.out.push(b'[');
                     for place in 1..=places {
@@ -103,13 +212,22 @@ impl JsonEncoder<'_> {
         self.out.extend(is_wanted.then_some(b','));
     }
 
-    /// Writes a number as Lua does: with 14 digits.
     fn put_number(&mut self, value: &Value) -> mlua::Result<()> {
-        if super::value::as_number(value).is_none_or(|number| !number.is_finite()) {
-            let why = "Cannot serialise number: must not be NaN or Inf";
-            return Err(error_with_location(self.lua, why));
-        }
-        let text = self.lua.coerce_string(value.clone())?;
+        let JsonSettings { precision, encode_invalid_numbers, .. } = self.running.json.get();
+        let number = super::value::as_number(value).unwrap_or(f64::NAN);
+        let text = match encode_invalid_numbers {
+            OFF if !number.is_finite() => {
+                return Err(error_with_location(self.lua, "Cannot serialise number: must not be NaN or Inf"));
+            }
+            NULL if !number.is_finite() => Some(self.lua.create_string("null")?),
+            // C may print a sign.
+            _ if number.is_nan() => Some(self.lua.create_string("nan")?),
+            _ if precision == PRECISION_MAX => self.lua.coerce_string(value.clone())?,
+            _ => {
+                let format: Function = self.lua.globals().get::<Table>("string")?.get("format")?;
+                format.call((format!("%.{precision}g"), number))?
+            }
+        };
         self.out.extend(text.iter().flat_map(|text| text.as_bytes().to_vec()));
         Ok(())
     }
@@ -142,7 +260,7 @@ impl JsonEncoder<'_> {
 }
 
 /// Returns a table's length, if it is an array.
-fn table_len_if_json_array(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
+fn table_len_if_json_array(lua: &Lua, table: &Table, settings: JsonSettings) -> mlua::Result<Option<usize>> {
     let (mut items, mut places) = (0_usize, 0);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0.as_usize() {
@@ -153,7 +271,10 @@ fn table_len_if_json_array(lua: &Lua, table: &Table) -> mlua::Result<Option<usiz
             _ => return Ok(None),
         }
     }
-    if SPARSE_ARRAY_LEN.max(items.saturating_mul(2)) < places {
+    if 0 < settings.sparse_ratio && settings.sparse_safe_len.max(items.saturating_mul(settings.sparse_ratio)) < places {
+        if settings.sparse_convert == ON {
+            return Ok(None);
+        }
         return Err(error_with_location(lua, "Cannot serialise table: excessively sparse array"));
     }
     Ok((0 < items).then_some(places))
@@ -194,14 +315,15 @@ impl JsonParser<'_> {
     fn parse_value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.running.check_limits(0)?;
         match self.skip_spaces_and_peek_byte() {
-            Some(b'{' | b'[') if depth == DEPTH_MAX => {
+            Some(b'{' | b'[') if depth == DEPTH_MAX.min(self.running.json.get().decode_depth_max) => {
                 let why = format!("Found too many nested data structures ({})", depth + 1);
                 Err(error_with_location(self.lua, &why))
             }
             Some(b'{') => self.parse_object(depth + 1),
             Some(b'[') => self.parse_array(depth + 1),
             Some(b'"') => Ok(Value::String(self.lua.create_string(self.parse_string()?)?)),
-            Some(b'0'..=b'9' | b'-') => self.parse_number(),
+            Some(b'0'..=b'9' | b'-' | b'+' | b'i' | b'I' | b'N') => self.parse_number(),
+            Some(b'n') if !self.text[self.offset..].starts_with(b"nu") => self.parse_number(),
             _ => {
                 let words = [("null", Value::NULL), ("true", Value::Boolean(true)), ("false", Value::Boolean(false))];
                 for (word, value) in words {
@@ -263,9 +385,11 @@ impl JsonParser<'_> {
 
     fn parse_number(&mut self) -> mlua::Result<Value> {
         let rest = &self.text[self.offset..];
-        let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
+        let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
         let end = self.offset + rest.iter().take_while(is_part).count();
-        let number = str::from_utf8(&self.text[self.offset..end]).ok().and_then(|text| text.parse().ok());
+        let text = str::from_utf8(&self.text[self.offset..end]).unwrap_or_default();
+        let is_valid = text.strip_prefix('-').unwrap_or(text).starts_with(|first: char| first.is_ascii_digit());
+        let number = text.parse().ok().filter(|_| is_valid || self.running.json.get().decode_invalid_numbers == ON);
         let Some(number) = number else { return Err(self.unexpected_token("value")) };
         self.offset = end;
         Ok(Value::Number(number))
@@ -276,7 +400,7 @@ impl JsonParser<'_> {
         self.offset += 1;
         loop {
             let rest = &self.text[self.offset..];
-            let plain = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)).count();
+            let plain = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0)).count();
             text.extend(&rest[..plain]);
             self.offset += plain;
             match rest[plain..] {

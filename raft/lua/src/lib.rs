@@ -120,6 +120,7 @@ struct ScriptRunState {
     /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
     rng: Cell<SeededRng>,
+    json: Cell<json::JsonSettings>,
 }
 
 impl ScriptRunState {
@@ -130,6 +131,7 @@ impl ScriptRunState {
         self.is_timed_out.set(false);
         self.limit_error.take();
         self.is_resp3.set(false);
+        self.json.take();
         self.budget.set(CpuTimeBudget::new(time));
     }
 
@@ -233,6 +235,7 @@ impl LuaInterpreter {
             error_location: RefCell::default(),
             is_resp3: Cell::new(false),
             rng: Cell::new(SeededRng::new(0)),
+            json: Cell::default(),
         });
         let native = create_prelude_helpers_table(&lua, &running)?;
         native.set("cjson", json::create_cjson_library(&lua, &running)?)?;
@@ -561,7 +564,11 @@ fn format_script_error(lua: &Lua, running: &ScriptRunState, why: &Value) -> mlua
             err(table).map_or_else(|| "execution failure".into(), |it| Failure::parse(&it.to_string_lossy()))
         }
         Value::Error(error) => lua_error_to_failure(error),
-        Value::String(text) => text.to_string_lossy().into(),
+        Value::String(text) => match strip_prelude_location(&text.as_bytes()) {
+            rest if rest.len() == text.as_bytes().len() => text.to_string_lossy().into(),
+            // A function of Lua's own blames its caller, which wraps it.
+            rest => error_message(&error_with_location(lua, &String::from_utf8_lossy(rest))).into(),
+        },
         other => other.to_string()?.into(),
     };
     let text = lua.create_string(failure.to_string())?;

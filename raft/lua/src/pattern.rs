@@ -2,6 +2,9 @@
 //!
 //! Lua's own matcher backtracks without a time limit, and recurses as deep as the pattern is long: a short pattern can
 //! take years, and a long one can overflow the stack. This one finds the same matches, within limits.
+//!
+//! It serves `find` and `match` itself. For `gsub` and `gmatch`, whose time goes into the values that they make, it is a
+//! dry run: Lua's own functions take the same steps, so they may run once it has ended.
 
 use std::rc::Rc;
 
@@ -14,6 +17,10 @@ const CAPTURES_MAX: usize = 32;
 const DEPTH_MAX: usize = 200;
 /// Steps between clock checks.
 const STEPS_PER_CHECK: usize = 10_000;
+/// Most steps of a `gsub` that needs no dry run: a tenth of a second.
+const GSUB_STEPS_MAX: usize = 1 << 25;
+/// Most steps of a search that a script can repeat many times between clock checks.
+const REPEATED_STEPS_MAX: usize = 1 << 18;
 /// A pattern without any of these is a plain text.
 const SPECIAL_CHARS: &[u8] = b"^$*+?.([%-";
 
@@ -49,22 +56,34 @@ pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<S
         };
         native.set(name, lua.create_function(find)?)?;
     }
-    let running = Rc::clone(running);
-    // The next match and its captures: the whole match, if the pattern has none.
-    let seek = move |lua: &Lua, (text, pattern, from, is_anchored): (LuaString, LuaString, usize, bool)| {
+    let (of_gsub, of_gmatch) = (Rc::clone(running), Rc::clone(running));
+    // Returns `max` as it was taken.
+    let try_gsub = move |lua: &Lua, (text, pattern, max, by_len): (LuaString, LuaString, Option<i64>, usize)| {
         let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-        if text.len() < from - 1 {
-            return Ok(MultiValue::new());
+        let max = usize::try_from(max.unwrap_or(i64::MAX).min(i32::MAX.into())).unwrap_or(0);
+        let anchored = pattern.strip_prefix(b"^");
+        let mut matcher = LuaPatternMatcher::new(lua, &of_gsub, &text, anchored.unwrap_or(&pattern));
+        let steps = (text.len() + 1).saturating_mul(pattern.len() + by_len + 1);
+        if steps <= GSUB_STEPS_MAX && matcher.is_linear() {
+            matcher.charge_steps(steps)?;
+        } else {
+            let (matches, _) = matcher.dry_run(max, anchored.is_some())?;
+            // Each match reads the whole replacement, even if that yields nothing.
+            of_gsub.check_limits(matches.saturating_mul(by_len) / 2)?;
         }
-        let mut matcher = LuaPatternMatcher::new(lua, &running, &text, &pattern);
-        let Some((first, end)) = matcher.find_first(from - 1, is_anchored)? else {
-            return Ok(MultiValue::new());
-        };
-        let mut found = to_lua_positions(first, end);
-        found.extend(matcher.capture_values(first, end)?);
-        Ok(found)
+        Ok(max)
     };
-    native.set("seek", lua.create_function(seek)?)
+    // Returns whether the search after the last match is short: Lua repeats it whenever its iterator is called again.
+    let try_gmatch = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
+        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+        let mut matcher = LuaPatternMatcher::new(lua, &of_gmatch, &text, &pattern);
+        if (text.len() + 1).saturating_mul(pattern.len()) <= REPEATED_STEPS_MAX && matcher.is_linear() {
+            return Ok(true);
+        }
+        matcher.dry_run(usize::MAX, false).map(|(_, last_steps)| last_steps <= REPEATED_STEPS_MAX)
+    };
+    native.set("try_gsub", lua.create_function(try_gsub)?)?;
+    native.set("try_gmatch", lua.create_function(try_gmatch)?)
 }
 
 /// Returns the start offset: positions count from 1, or from the end if negative.
@@ -104,6 +123,8 @@ struct LuaPatternMatcher<'a> {
     captures: Vec<PatternCapture>,
     depth: usize,
     steps: usize,
+    /// The steps at which the clock is checked next.
+    check_at: usize,
 }
 
 /// Where a match ends, if there is one.
@@ -112,7 +133,38 @@ type LuaMatchEndOffsetResult = mlua::Result<Option<usize>>;
 impl<'a> LuaPatternMatcher<'a> {
     fn new(lua: &'a Lua, running: &'a ScriptRunState, text: &'a [u8], pattern: &'a [u8]) -> Self {
         let (captures, pattern) = (Vec::new(), truncate_at_nul(pattern));
-        Self { lua, running, text, pattern, captures, depth: 0, steps: 0 }
+        Self { lua, running, text, pattern, captures, depth: 0, steps: 0, check_at: STEPS_PER_CHECK }
+    }
+
+    /// Whether the pattern cannot backtrack: it is single characters, of which only the last may repeat.
+    fn is_linear(&self) -> bool {
+        let mut p = 0;
+        loop {
+            p = match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
+                (0, _) => return true,
+                (b'(' | b')', _) => p + 1,
+                (b'%', b'b' | b'f' | b'0'..=b'9') => return false,
+                _ => match self.end_of_pattern_char_class(p) {
+                    Ok(end) if b"*+-?".contains(&self.pattern_byte(end)) => {
+                        return self.pattern[end + 1..].iter().all(|byte| *byte == b')');
+                    }
+                    Ok(end) => end,
+                    Err(_) => return false,
+                },
+            };
+        }
+    }
+
+    /// Finds up to `max` successive matches. Returns their number, and the steps after the last.
+    fn dry_run(&mut self, max: usize, is_anchored: bool) -> mlua::Result<(usize, usize)> {
+        let (mut matches, mut from, mut steps) = (0, 0, 0);
+        while matches < max
+            && !(is_anchored && 0 < matches)
+            && let Some((first, end)) = self.find_first(from, is_anchored)?
+        {
+            (matches, from, steps) = (matches + 1, end.max(first + 1), self.steps);
+        }
+        Ok((matches, self.steps - steps))
     }
 
     /// Returns where the first match begins and ends.
@@ -155,10 +207,10 @@ impl<'a> LuaPatternMatcher<'a> {
     /// Counts steps against the script's time limit.
     fn charge_steps(&mut self, steps: usize) -> mlua::Result<()> {
         self.steps += steps;
-        if self.steps < STEPS_PER_CHECK {
+        if self.steps < self.check_at {
             return Ok(());
         }
-        self.steps = 0;
+        self.check_at = self.steps + STEPS_PER_CHECK;
         self.running.check_limits(0)
     }
 
@@ -191,6 +243,7 @@ impl<'a> LuaPatternMatcher<'a> {
                         return Err(self.pattern_error("missing '[' after '%f' in pattern"));
                     }
                     let end = self.end_of_pattern_char_class(p + 2)?;
+                    self.charge_steps(end - p)?;
                     let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
                     let after = self.text.get(s).copied().unwrap_or(0);
                     if self.is_in_set(before, p + 2, end) || !self.is_in_set(after, p + 2, end) {
@@ -204,6 +257,8 @@ impl<'a> LuaPatternMatcher<'a> {
                 }
                 _ => {
                     let end = self.end_of_pattern_char_class(p)?;
+                    // A set takes as long as it is.
+                    self.steps += end - p;
                     let fits = self.matches_item(s, p, end);
                     match self.pattern_byte(end) {
                         b'?' => {
@@ -228,8 +283,8 @@ impl<'a> LuaPatternMatcher<'a> {
         let mut last = s;
         while self.matches_item(last, p, end) {
             last += 1;
+            self.charge_steps(end - p)?;
         }
-        self.charge_steps(last - s)?;
         for from in (s..=last).rev() {
             if let Some(matched) = self.try_match(from, end + 1)? {
                 return Ok(Some(matched));
@@ -247,6 +302,7 @@ impl<'a> LuaPatternMatcher<'a> {
                 return Ok(None);
             }
             s += 1;
+            self.steps += end - p;
         }
     }
 

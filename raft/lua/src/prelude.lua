@@ -5,7 +5,7 @@ local native = ...
 local base_error, base_pcall, base_xpcall, base_next = error, pcall, xpcall, next
 local getmetatable, setmetatable, setfenv, type = getmetatable, setmetatable, setfenv, type
 local base_resume, base_wrap, base_create = coroutine.resume, coroutine.wrap, coroutine.create
-local base_rep, sub, concat = string.rep, string.sub, table.concat
+local base_rep, concat = string.rep, table.concat
 local text, is_fatal, load_text = native.text, native.is_fatal, native.load
 
 -- No script catches the error of a limit.
@@ -33,77 +33,50 @@ function string.rep(s, n)
 end
 getmetatable("").__metatable = false
 
--- The others are made of these, so that whatever a script passes is called from Lua.
-local find, seek = native.find, native.seek
-string.find, string.match = find, native.match
+string.find, string.match = native.find, native.match
+
+-- Lua's own run once a dry run has shown that they end.
+local base_gmatch, base_gsub, try_gmatch, try_gsub = string.gmatch, string.gsub, native.try_gmatch, native.try_gsub
 
 function string.gmatch(s, p)
-    local at = 1
-    local function found(first, last, ...)
-        if first then
-            at = math.max(first, last) + 1
+    if try_gmatch(s, p) then
+        return base_gmatch(s, p)
+    end
+    local next_match = base_gmatch(s, p)
+    local function found(...)
+        if ... == nil then
+            next_match = function() end
         end
         return ...
     end
-    return function() return found(seek(s, p, at, false)) end
+    return function() return found(next_match()) end
 end
+string.gfind = string.gmatch
 
--- What stands in the place of a match: `%1` is what was captured first, and `%0` all of it.
-local function filled(by, whole, ...)
-    local parts, at = {}, 1
-    while true do
-        local mark = find(by, "%", at, true)
-        if not mark then
-            parts[#parts + 1] = sub(by, at)
-            return concat(parts)
-        end
-        local letter = sub(by, mark + 1, mark + 1)
-        local number = tonumber(letter)
-        if number and select("#", ...) < number then
-            base_error("invalid capture index", 4)
-        end
-        parts[#parts + 1] = sub(by, at, mark - 1)
-        parts[#parts + 1] = not number and letter or number == 0 and whole or (select(number, ...))
-        at = mark + 2
-    end
-end
+-- Each gsub that waits for its function holds 8 KiB of the thread's stack.
+local GSUB_DEPTH_MAX = 32
+local gsub_depth = 0
 
 function string.gsub(s, p, by, max)
     local kind = type(by)
-    if kind == "number" then
-        by, kind = tostring(by), "string"
-    elseif kind ~= "string" and kind ~= "table" and kind ~= "function" then
-        base_error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
+    max = try_gsub(s, p, max, kind == "string" and #by or 0)
+    if kind == "table" and getmetatable(by) ~= nil then
+        -- Only Lua code is interrupted, and __index may be none.
+        local values = by
+        by = function(name) return values[name] end
+    elseif kind ~= "function" then
+        return base_gsub(s, p, by, max)
     end
-    local is_anchored = sub(p, 1, 1) == "^"
-    p = is_anchored and sub(p, 2) or p
-    local parts, count, at, copied = {}, 0, 1, 1
-    local function replace(first, last, ...)
-        if not first then
-            return false
-        end
-        local whole, instead = sub(s, first, last)
-        if kind == "string" then
-            instead = filled(by, whole, ...)
-        elseif kind == "table" then
-            instead = by[(...)]
-        else
-            instead = by(...)
-        end
-        if instead and type(instead) ~= "string" and type(instead) ~= "number" then
-            base_error("invalid replacement value (a " .. type(instead) .. ")", 3)
-        end
-        parts[#parts + 1] = sub(s, copied, first - 1)
-        parts[#parts + 1] = instead or whole
-        at, copied = math.max(first, last) + 1, last + 1
-        return true
+    if gsub_depth == GSUB_DEPTH_MAX then
+        base_error("C stack overflow", 0)
     end
-    max = math.min(tonumber(max) or math.huge, is_anchored and 1 or math.huge)
-    while count < max and replace(seek(s, p, at, is_anchored)) do
-        count = count + 1
+    gsub_depth = gsub_depth + 1
+    local ok, result, count = base_pcall(base_gsub, s, p, by, max)
+    gsub_depth = gsub_depth - 1
+    if not ok then
+        base_error(result, 0)
     end
-    parts[#parts + 1] = sub(s, copied)
-    return concat(parts), count
+    return result, count
 end
 
 math.random, math.randomseed = native.random, native.randomseed
@@ -186,6 +159,9 @@ one_text("error_reply", function(err)
     return { err = err:find(" ", 1, true) and err or "ERR " .. err }
 end)
 
+-- Settings last for one run, so an instance of its own would gain a script nothing.
+function native.cjson.new() return setmetatable({}, { __index = native.cjson, __metatable = false }) end
+
 local function readonly()
     base_error("Attempt to modify a readonly table", 2)
 end
@@ -194,6 +170,8 @@ local libraries = {}
 for name, library in pairs({
     bit = native.bit, cjson = native.cjson, cmsgpack = native.cmsgpack, math = math, redis = redis, string = string,
     struct = native.struct, table = table,
+    -- Valkey's name.
+    server = redis,
     coroutine = {
         create = base_create, running = coroutine.running, status = coroutine.status, yield = coroutine.yield,
         wrap = base_wrap, resume = function(...) return resumed(base_resume(...)) end,
@@ -225,6 +203,7 @@ return function(chunk, keys, args)
     local env = { KEYS = keys, ARGV = args, _G = true, redis = setmetatable({}, libraries.redis) }
     env._G = env
     run_in = setmetatable(env, globals)
+    gsub_depth = 0
     setfenv(chunk, env)
     return base_xpcall(function() return (chunk()) end, native.failed)
 end

@@ -192,6 +192,52 @@ fn infinite_loops_time_out() {
 }
 
 #[test]
+fn gsub_and_gmatch_end_at_the_time_limit() {
+    for text in [
+        "return ('a'):rep(99):gsub(('a-'):rep(30) .. 'b', '')",
+        "for _ in ('a'):rep(99):gmatch(('a-'):rep(30) .. 'b') do end",
+        "for _ in ('a'):rep(99):gfind(('a-'):rep(30) .. 'b') do end",
+        "return ('a'):rep(1e5):gsub('[' .. ('b'):rep(1e5) .. 'a]*', '')",
+        "return ('a'):gsub('a', function() while true do end end)",
+    ] {
+        let LogCommand::Write(batch) = eval_command(text, &["0"]) else { unreachable!("scripts are calls") };
+        let brief = LogCommand::Write(batch.with_script_time(ScriptTimeLimit::Brief));
+        assert_eq!(apply_on_both_replicas(&mut state_with_all_slots(), brief), NEEDS_FULL_RUN.into(), "{text}");
+    }
+    // The search that finds nothing is not repeated.
+    assert_eval("local it = ('a'):rep(600):gmatch('a*b') for _ = 1, 1e4 do it() end return 1", "Integer(1)");
+    assert_eval("return ('a'):rep(1e3):gsub('(b?)', ('%1'):rep(1e6))", "ERR not enough memory");
+    assert_eval("local function f() return (('a'):gsub('a', f)) end return f()", "ERR C stack overflow");
+}
+
+#[test]
+fn gsub_passes_errors_on() {
+    assert_eval("local s = ('a'):gsub('a', '%2')", "ERR user_script:1: invalid capture index");
+    assert_eval("local s = ('a'):gsub('a', function() error({err = 'MY a'}) end)", "MY a");
+    assert_eval("return ('ab'):gsub('.', setmetatable({}, {__index = function(_, it) return it .. it end}))", "aabb");
+}
+
+#[test]
+fn cjson_settings_last_for_one_script() {
+    let sparse = "return cjson.encode({[1000] = 2})";
+    assert_eval(&format!("cjson.encode_sparse_array(true) {sparse}"), r#"{\"1000\":2}"#);
+    assert_eval(sparse, "ERR user_script:1: Cannot serialise table: excessively sparse array");
+    assert_eval("return {cjson.encode_sparse_array(nil, 3)}", "List([Nil, Integer(3), Integer(10)])");
+    assert_eval("cjson.encode_number_precision(3) return cjson.new().encode({1/3, 12345})", "[0.333,1.23e+04]");
+    assert_eval("cjson.encode_invalid_numbers(true) return cjson.encode(cjson.decode('[NaN,-inf]'))", "[nan,-inf]");
+    assert_eval("cjson.encode_invalid_numbers('null') return cjson.encode(1/0)", "null");
+    assert_eval("cjson.decode_invalid_numbers(false) return (pcall(cjson.decode, 'inf'))", "Nil");
+    assert_eval(
+        "cjson.encode_max_depth(1) return cjson.encode({{}})",
+        "ERR user_script:1: Cannot serialise, excessive nesting (2)",
+    );
+    assert_eval(
+        "cjson.encode_number_precision(15)",
+        "ERR user_script:1: bad argument #1 to 'encode_number_precision' (expected integer between 1 and 14)",
+    );
+}
+
+#[test]
 fn script_memory_is_limited() {
     let is_refused = |text: &str, why: &str| {
         let reply = eval_reply(text);
