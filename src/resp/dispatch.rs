@@ -1,5 +1,6 @@
 //! Decides how each of a client's commands runs, and runs them in order.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::nulls::NullArrays;
+use steadfast_state::commands::script::is_evalsha;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::commands::{CommandSpec, KeySpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -51,7 +53,9 @@ impl RedisSession {
         self.log_out_if_revoked();
         let mut pipeline = CommandPipeline::default();
         let mut libraries_synced = None;
+        let mut fetched_scripts = BTreeSet::new();
         for request in requests {
+            self.fetch_missing_script(&request, &mut fetched_scripts).await;
             let dispatch = match request {
                 RespRequest::Command(args) if is_fcall(&args[0]) && !self.needs_login() => {
                     // Once is enough: all these requests arrived before.
@@ -144,6 +148,19 @@ impl RedisSession {
             self.tracking.after_replies();
         }
         self.buffer_invalidations(&mut wire.replies);
+    }
+
+    /// Asks the peers for the script of an `EVALSHA`, if this node lacks it and it is not among those `fetched`.
+    async fn fetch_missing_script(&self, request: &RespRequest, fetched: &mut BTreeSet<Bytes>) {
+        if let RespRequest::Command(args) = request
+            && let [name, hash, ..] = &args[..]
+            && is_evalsha(name)
+            && !self.needs_login()
+            && !self.port.node.has_script(hash)
+            && fetched.insert(hash.clone())
+        {
+            Box::pin(self.port.node.fetch_scripts(std::slice::from_ref(hash))).await;
+        }
     }
 
     /// Executes the pending commands, and appends their replies.
@@ -299,6 +316,13 @@ impl RedisSession {
         if self.transaction.is_open()
             && !runnable.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ImmediateInMulti))
         {
+            if let [name, subcommand, text] = args
+                && is_keyword(name, "SCRIPT")
+                && is_keyword(subcommand, "LOAD")
+            {
+                // An `EVALSHA` after it is parsed before `EXEC`, which loads it again and reports any error.
+                drop(self.port.node.load_script(text).await);
+            }
             let call = self.parse_for_transaction(command, args);
             let queued = call.and_then(|call| self.transaction.enqueue(call, args));
             let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());

@@ -19,7 +19,7 @@ use crate::types::{RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
 const RDB_OPCODE_MIN: u8 = 0xf0;
 const RDB_OPCODE_KEY_META: u8 = 0xf3;
 const RDB_OPCODE_SLOT_INFO: u8 = 0xf4;
-const RDB_OPCODE_FUNCTION2: u8 = 0xf5;
+pub(crate) const RDB_OPCODE_FUNCTION2: u8 = 0xf5;
 const RDB_OPCODE_MODULE_AUX: u8 = 0xf7;
 const RDB_OPCODE_IDLE: u8 = 0xf8;
 const RDB_OPCODE_FREQ: u8 = 0xf9;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   file, payload        what surrounds values: an RDB file, the result of DUMP
+//!   functions            the result of FUNCTION DUMP
 //!   collection, stream   a value -> its items
 //!   decoder, compact     lengths, strings and LZF; listpack, ziplist and intset
 //!   encode               the few encodings that DUMP writes
@@ -18,6 +19,7 @@ mod compact;
 mod decoder;
 pub mod encode;
 mod file;
+pub mod functions;
 mod item;
 mod payload;
 mod stream;

@@ -59,7 +59,7 @@ impl Node {
         let call = RedisCall { operation, args };
         let spec = commands::validate_call(&call, self.cluster_release())?;
         // Before it is measured: a script may be much longer than its name.
-        let call = self.fcall_to_script(spec, self.inner.scripts.cache_eval_or_expand_evalsha(call))?;
+        let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
         let (bytes, bytes_max) = (call.encoded_bytes(), limits::TRANSACTION_BYTES_MAX);
         if bytes_max < bytes {
             let why = format!("the command has {bytes} bytes; one has at most {bytes_max}");

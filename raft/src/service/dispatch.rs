@@ -104,6 +104,7 @@ impl NodeInner {
             }
             PeerRequestKind::NotifyFlags => Box::pin(async move { self.channels.adopt_peer_notify_flags(body).await }),
             PeerRequestKind::Room => Box::pin(ready(self.replicas.handle_memory_budget(from, group, body))),
+            PeerRequestKind::Script => Box::pin(ready(self.scripts.handle_peer_request(body))),
             PeerRequestKind::Cursor => Box::pin(ready(self.cursors.handle_cursor_lookup(body))),
             PeerRequestKind::View => Box::pin(async move { self.views.handle_view_request(group, body).await }),
             PeerRequestKind::Exchange | PeerRequestKind::Sightings => {

@@ -1,74 +1,109 @@
-//! The script cache of this node, for `EVALSHA`, and the translation of `FCALL` into a script.
+//! The script cache, for `EVALSHA`, and the translation of `FCALL` into a script.
 //!
-//! Shards always get the text, so it does not matter who leads. An unknown hash is answered with
-//! `NOSCRIPT`, on which clients send the text again.
+//! Shards always get the text, so it does not matter who leads. A node sends each new script to its peers, and asks
+//! them for a hash that it lacks, so a script is known everywhere while any node has it. A hash names its text, so a
+//! copy is never stale, and none needs the log. Only `SCRIPT FLUSH` can be missed, by a node that is unreachable.
+//!
+//! ```text
+//!   request   version u8 = 1 | 0 store | is loaded u8 | text bytes32
+//!                              1 fetch | hash bytes32
+//!                              2 flush
+//!   answer    to a fetch, if the script is known: is loaded u8 | text bytes32; else empty
+//! ```
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use steadfast_codec::types::GroupId;
+use steadfast_codec::{ByteSource, Decode, Encode, layout, limits};
 use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::commands::args::{subcommand_arity_error, wrong_arity_error};
-use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
-use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::commands::script::{FCALL, FCALL_RO};
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::Failure;
+use tokio::time::{Instant, timeout_at};
 
 use crate::service::Node;
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::link::PendingPeerResponse;
 
-const HELP: &[&str] = &[
-    "SCRIPT subcommand [argument ...], where the subcommand is one of:",
-    "LOAD script",
-    "    Has the node remember a script, and returns its SHA-1.",
-    "EXISTS sha1 [sha1 ...]",
-    "    Says of each script whether the node remembers it.",
-    "FLUSH [ASYNC|SYNC]",
-    "    Has the node forget all scripts.",
-    "KILL",
-    "    Does nothing: every script ends by itself, soon.",
-    "HELP",
-    "    Says this.",
-];
+const VERSION: u8 = 1;
+/// How long a command waits for peers that do not answer.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longer scripts stay on their node: they would delay Raft's messages.
+const SHARED_BYTES_MAX: usize = 1 << 20;
+/// The accounted size of a cached script, besides its text.
+const ENTRY_OVERHEAD_BYTES: usize = 100;
+const SHA1_HEX_BYTES: usize = 40;
+
+#[derive(Clone, Debug)]
+struct CachedScript {
+    /// Whether `SCRIPT LOAD` brought it. Its client may never send the text again, so others are evicted first.
+    is_loaded: bool,
+    text: Bytes,
+}
+
+#[derive(Debug)]
+enum ScriptRequest {
+    Store(CachedScript),
+    Fetch(Bytes),
+    Flush,
+}
+
+layout!(struct CachedScript { is_loaded, text });
+layout!(enum ScriptRequest, "request about scripts" { 0 => Store(script), 1 => Fetch(hash), 2 => Flush });
 
 #[derive(Debug, Default)]
 pub(crate) struct ScriptCache(Mutex<ScriptCacheState>);
 
 #[derive(Debug, Default)]
 struct ScriptCacheState {
-    texts: BTreeMap<Bytes, (u64, Bytes)>,
-    /// The hashes in the order of their last use.
-    used: BTreeMap<u64, Bytes>,
+    /// By hash, with the count of uses at their last one.
+    scripts: BTreeMap<Bytes, (u64, CachedScript)>,
+    /// The hashes in the order of eviction: by `is_loaded`, then by last use.
+    eviction_order: BTreeMap<(bool, u64), Bytes>,
     uses: u64,
     bytes: usize,
 }
 
 impl ScriptCacheState {
-    fn get_script(&mut self, hash: &[u8]) -> Option<Bytes> {
-        let hash = Bytes::from(hash.to_ascii_lowercase());
-        let (used, text) = self.texts.get_mut(&hash)?;
+    fn get(&mut self, hash: &[u8]) -> Option<CachedScript> {
+        let (used, script) = self.scripts.get_mut(&hash.to_ascii_lowercase()[..])?;
+        let hash = self.eviction_order.remove(&(script.is_loaded, *used)).expect("each script has its place");
         self.uses += 1;
-        self.used.remove(used);
-        self.used.insert(self.uses, hash);
         *used = self.uses;
-        Some(text.clone())
+        self.eviction_order.insert((script.is_loaded, *used), hash);
+        Some(script.clone())
     }
 
-    /// Returns its hash.
-    fn insert_script(&mut self, text: &Bytes) -> Bytes {
-        let hash = Bytes::from(steadfast_lua::sha1_hex(text));
-        if self.get_script(&hash).is_none() {
-            self.uses += 1;
-            self.bytes += text.len();
-            self.used.insert(self.uses, hash.clone());
-            // A slice would hold on to all that came with it.
-            self.texts.insert(hash.clone(), (self.uses, Bytes::copy_from_slice(text)));
+    /// Returns whether the script is new, or was not loaded before.
+    fn insert(&mut self, hash: Bytes, script: &CachedScript) -> bool {
+        if self.get(&hash).is_some_and(|known| known.is_loaded || !script.is_loaded) {
+            return false;
         }
-        while limits::SCRIPTS_BYTES_MAX < self.bytes + 100 * self.texts.len() {
-            let Some((_, oldest)) = self.used.pop_first() else { break };
-            self.bytes -= self.texts.remove(&oldest).map_or(0, |(_, text)| text.len());
+        self.remove(&hash);
+        self.uses += 1;
+        self.bytes += ENTRY_OVERHEAD_BYTES + script.text.len();
+        self.eviction_order.insert((script.is_loaded, self.uses), hash.clone());
+        // A slice would hold on to all that came with it.
+        self.scripts.insert(hash, (self.uses, CachedScript { text: Bytes::copy_from_slice(&script.text), ..*script }));
+        while limits::SCRIPTS_BYTES_MAX < self.bytes
+            && let Some(first) = self.eviction_order.values().next().cloned()
+        {
+            self.remove(&first);
         }
-        hash
+        true
+    }
+
+    fn remove(&mut self, hash: &[u8]) {
+        if let Some((used, script)) = self.scripts.remove(hash) {
+            self.bytes -= ENTRY_OVERHEAD_BYTES + script.text.len();
+            self.eviction_order.remove(&(script.is_loaded, used));
+        }
     }
 }
 
@@ -77,56 +112,101 @@ impl ScriptCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the script's hash, and whether the cache has changed.
+    fn insert(&self, script: &CachedScript) -> (Bytes, bool) {
+        let hash = Bytes::from(steadfast_lua::sha1_hex(&script.text));
+        (hash.clone(), self.lock().insert(hash, script))
+    }
+
+    fn clear(&self) {
+        *self.lock() = ScriptCacheState::default();
+    }
+
+    pub(crate) fn handle_peer_request(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        match ScriptRequest::from_versioned(body, VERSION, "a request about scripts")? {
+            ScriptRequest::Store(script) => drop(self.insert(&script)),
+            ScriptRequest::Flush => self.clear(),
+            ScriptRequest::Fetch(hash) => {
+                let script = self.lock().get(&hash).filter(|it| it.text.len() <= SHARED_BYTES_MAX);
+                return Ok(script.map(|it| it.to_bytes()).unwrap_or_default());
+            }
+        }
+        Ok(Bytes::new())
+    }
+}
+
+impl Node {
+    /// Caches a script on all reachable nodes, and returns its hash.
+    pub async fn load_script(&self, text: &Bytes) -> Result<Bytes, Failure> {
+        steadfast_lua::check_syntax(text)?;
+        let script = CachedScript { is_loaded: true, text: text.clone() };
+        let (hash, is_new) = self.inner.scripts.insert(&script);
+        // A known one is sent too, for peers that have restarted. Some clients load before every call, so no wait then.
+        let sent = self.send_to_peers(&ScriptRequest::Store(script));
+        if is_new {
+            wait_for_peers(sent).await;
+        }
+        Ok(hash)
+    }
+
+    /// Empties the cache on all reachable nodes.
+    pub async fn flush_scripts(&self) {
+        wait_for_peers(self.send_to_peers(&ScriptRequest::Flush)).await;
+        // Last, since it may have fetched from a peer meanwhile.
+        self.inner.scripts.clear();
+    }
+
+    /// Whether this node has the script with this hash.
+    pub fn has_script(&self, hash: &[u8]) -> bool {
+        hash.len() == SHA1_HEX_BYTES && self.inner.scripts.lock().get(hash).is_some()
+    }
+
+    /// Copies those of the scripts that this node lacks from its peers. Call it before parsing an `EVALSHA`.
+    pub async fn fetch_scripts(&self, hashes: &[Bytes]) {
+        let deadline = Instant::now() + PEER_TIMEOUT;
+        for hash in hashes.iter().filter(|hash| hash.len() == SHA1_HEX_BYTES) {
+            if self.has_script(hash) || deadline <= Instant::now() {
+                continue;
+            }
+            let mut responses = self.send_to_peers(&ScriptRequest::Fetch(hash.clone()));
+            while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
+                if let Ok(mut response) = response
+                    && let Ok(script) = response.read()
+                {
+                    self.inner.scripts.insert(&script);
+                    break;
+                }
+            }
+        }
+    }
+
+    fn send_to_peers(&self, request: &ScriptRequest) -> FuturesUnordered<PendingPeerResponse> {
+        if matches!(request, ScriptRequest::Store(script) if SHARED_BYTES_MAX < script.text.len()) {
+            return FuturesUnordered::new();
+        }
+        let (body, peers) = ((VERSION, request).to_bytes(), self.inner.ctx.transport().peers());
+        let peers = peers.iter().filter(|peer| super::kv::supports_cursor_frames(peer));
+        peers.filter_map(|peer| peer.request(PeerRequestKind::Script, GroupId::default(), body.clone()).ok()).collect()
+    }
+
     /// Replaces a known hash by its script, and caches scripts that are sent as text.
     pub(crate) fn cache_eval_or_expand_evalsha(&self, mut call: RedisCall) -> RedisCall {
         let is_eval = || CommandSpec::by_number(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
         let Some(script) = call.as_script().filter(|_| is_eval()) else { return call };
         if !script.is_hash {
-            self.lock().insert_script(script.text);
+            let script = CachedScript { is_loaded: false, text: script.text.clone() };
+            if let (_, true) = self.inner.scripts.insert(&script) {
+                drop(self.send_to_peers(&ScriptRequest::Store(script)));
+            }
             return call;
         }
         let name: &[u8] = if script.is_read_only { b"EVAL_RO" } else { b"EVAL" };
-        if let (Some(text), Some((operation, _))) = (self.lock().get_script(script.text), CommandSpec::by_name(name)) {
+        let known = self.inner.scripts.lock().get(script.text);
+        if let (Some(known), Some((operation, _))) = (known, CommandSpec::by_name(name)) {
             call.operation = operation;
-            call.args[0] = text;
+            call.args[0] = known.text;
         }
         call
-    }
-}
-
-impl Node {
-    /// Runs `SCRIPT` on this node's script cache.
-    pub fn run_script_cache_subcommand(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
-        let [what, args @ ..] = args else {
-            return Err(wrong_arity_error("SCRIPT"));
-        };
-        let mut known = self.inner.scripts.lock();
-        match (what.to_ascii_uppercase().as_slice(), args) {
-            (b"LOAD", [text]) => {
-                steadfast_lua::check_syntax(text)?;
-                Ok(RedisReply::Bytes(known.insert_script(text)))
-            }
-            (b"EXISTS", hashes @ [_, ..]) => {
-                let exists = |hash: &Bytes| RedisReply::Integer(known.get_script(hash).is_some().into());
-                Ok(RedisReply::List(hashes.iter().map(exists).collect()))
-            }
-            (b"FLUSH", _) => {
-                let how = args.first().map(|how| how.to_ascii_uppercase());
-                if 1 < args.len() || !matches!(how.as_deref(), None | Some(b"SYNC" | b"ASYNC")) {
-                    return Err("SCRIPT FLUSH only support SYNC|ASYNC option".into());
-                }
-                *known = ScriptCacheState::default();
-                Ok(RedisReply::Done)
-            }
-
-            (b"KILL", []) => Err(NOT_BUSY),
-            (b"HELP", []) => {
-                let lines = HELP.iter().map(|line| RedisReply::Status((*line).into()));
-                Ok(RedisReply::List(lines.collect()))
-            }
-            (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => Err(subcommand_arity_error("SCRIPT", what)),
-            _ => Err(format!("unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii()).into()),
-        }
     }
 
     pub(crate) fn fcall_to_script(&self, operation: &CommandSpec, mut call: RedisCall) -> Result<RedisCall, Failure> {
@@ -145,20 +225,41 @@ impl Node {
     }
 }
 
+/// Waits until each peer has answered, failed or had its time.
+async fn wait_for_peers(mut responses: FuturesUnordered<PendingPeerResponse>) {
+    let deadline = Instant::now() + PEER_TIMEOUT;
+    while let Ok(Some(_)) = timeout_at(deadline, responses.next()).await {}
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn script_cache_evicts_the_least_recently_used() {
-        let mut known = ScriptCacheState::default();
-        let text = |number: u8| Bytes::from(vec![number; limits::SCRIPTS_BYTES_MAX / 4]);
-        let hashes: Vec<_> = (0..3).map(|number| known.insert_script(&text(number))).collect();
-        assert_eq!(known.get_script(&hashes[0].to_ascii_uppercase()), Some(text(0)));
-        known.insert_script(&text(3));
-        let left: Vec<_> = hashes.iter().map(|hash| known.get_script(hash).is_some()).collect();
-        assert_eq!(left, [true, false, true]);
-        assert_eq!(known.bytes, 3 * text(0).len());
-        assert_eq!((known.texts.len(), known.used.len()), (3, 3));
+    fn script_cache_evicts_the_least_recently_used_and_loaded_scripts_last() {
+        let mut cache = ScriptCacheState::default();
+        let text = Bytes::from(vec![0; limits::SCRIPTS_BYTES_MAX / 4]);
+        let script = |is_loaded| CachedScript { is_loaded, text: text.clone() };
+        for (hash, is_loaded, is_news) in
+            [("a", false, true), ("a", true, true), ("a", false, false), ("b", false, true), ("c", false, true)]
+        {
+            assert_eq!(cache.insert(hash.into(), &script(is_loaded)), is_news);
+        }
+        assert!(cache.get(b"B").is_some());
+        cache.insert("d".into(), &script(false));
+        assert_eq!(Vec::from_iter(cache.scripts.keys()), ["a", "b", "d"]);
+        assert_eq!((cache.bytes, cache.eviction_order.len()), (3 * (ENTRY_OVERHEAD_BYTES + text.len()), 3));
+    }
+
+    #[test]
+    fn script_requests_have_stable_bytes_and_truncated_ones_are_refused() {
+        let cache = ScriptCache::default();
+        let fetch = [&b"\x01\x01\0\0\0\x28"[..], steadfast_lua::sha1_hex(b"x").as_bytes()].concat();
+        let store = b"\x01\0\x01\0\0\0\x01x";
+        for (request, answer) in [(&store[..], &[][..]), (&fetch, &store[2..]), (b"\x01\x02", b""), (&fetch, b"")] {
+            let handle = |end| cache.handle_peer_request(Bytes::copy_from_slice(&request[..end]));
+            assert!((0..request.len()).all(|end| handle(end).is_err()));
+            assert_eq!(handle(request.len()).unwrap(), answer);
+        }
     }
 }

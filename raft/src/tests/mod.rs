@@ -46,6 +46,7 @@ mod paging;
 mod reads;
 mod replicas;
 mod reports;
+mod scripts;
 mod stale;
 
 const PATIENCE: Duration = Duration::from_secs(10);

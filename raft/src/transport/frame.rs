@@ -88,6 +88,8 @@ pub enum PeerRequestKind {
     History = 41,
     /// Which keyspace notifications are published.
     NotifyFlags = 42,
+    /// Store, fetch or flush cached scripts. Since release 0.3.
+    Script = 50,
     /// Which key does this cursor of `SCAN` stand for? Since release 0.3.
     Cursor = 43,
     /// Open, read or close a view of a collection of this group. Since release 0.3.
@@ -101,7 +103,7 @@ pub enum PeerRequestKind {
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -123,6 +125,7 @@ impl PeerRequestKind {
         Self::Room,
         Self::History,
         Self::NotifyFlags,
+        Self::Script,
         Self::Cursor,
         Self::View,
         Self::Claim,

@@ -12,6 +12,7 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::script::is_evalsha;
 use steadfast_state::entry::call::{RedisCall, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
@@ -76,6 +77,9 @@ pub(super) async fn authorize_and_parse_call(
     if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
         let synced = Box::pin(node.wait_for_latest_libraries(deadline)).await;
         synced.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &node.status()))?;
+    }
+    if is_evalsha(&words[0]) {
+        Box::pin(node.fetch_scripts(rest.get(..1).unwrap_or_default())).await;
     }
     node.parse_call(&words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }

@@ -9,7 +9,6 @@ use steadfast_state::entry::library::{FunctionLibraries, LibraryFunction};
 use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
-use super::introspection::help_or_unknown_subcommand;
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{
@@ -21,18 +20,41 @@ use crate::resp::reply::{count_reply, map_reply, text_reply};
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("DELETE", 1..=1, &[Admin, Audit("FUNCTION DELETE")], Async(|it| Box::pin(function_delete(it)))),
+    RedisSubcommandSpec("DUMP", 0..=0, &[], Async(|it| Box::pin(function_dump(it)))),
     RedisSubcommandSpec("FLUSH", 0..=1, &[Admin, Audit("FUNCTION FLUSH")], Async(|it| Box::pin(function_flush(it)))),
     RedisSubcommandSpec("KILL", 0..=0, &[Admin], Immediate(|_| Err(NOT_BUSY))),
     RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(function_list(it)))),
     RedisSubcommandSpec("LOAD", 1..=UNLIMITED_ARGS, &[Admin, Audit("FUNCTION LOAD")], Async(|it| Box::pin(function_load(it)))),
+    RedisSubcommandSpec("RESTORE", 1..=2, &[Admin, Audit("FUNCTION RESTORE")], Async(|it| Box::pin(function_restore(it)))),
     RedisSubcommandSpec("STATS", 0..=0, &[], Async(|it| Box::pin(function_stats(it)))),
 ];
 
-pub(super) fn handle_other_function_subcmd(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    if is_keyword(&it.args[0], "DUMP") || is_keyword(&it.args[0], "RESTORE") {
-        return Err("libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into());
+async fn function_dump(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    it.session.port.sync_libraries().await?;
+    Ok(RedisReply::Bytes(it.session.port.node.libraries().dump().into()))
+}
+
+/// Restores all libraries of a payload, or none.
+async fn function_restore(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let policy = it.args.get(1).map_or(&b"APPEND"[..], |policy| policy);
+    let [flushes, appends, replaces] = ["FLUSH", "APPEND", "REPLACE"].map(|name| is_keyword(policy, name));
+    if !(flushes || appends || replaces) {
+        return Err("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into());
     }
-    help_or_unknown_subcommand(it)
+    let (port, mut restored) = (&it.session.port, FunctionLibraries::default());
+    for code in FunctionLibraries::codes_in_dump(&it.args[0])? {
+        let (name, library) = port.node.parse_library(code.into()).await?;
+        restored.add(&name, &library, false)?;
+    }
+    let restore = |all: &mut FunctionLibraries| {
+        if let Some(name) = restored.by_name.keys().find(|name| appends && all.by_name.contains_key(*name)) {
+            return Err(format!("Library {name} already exists").into());
+        }
+        // All at once, since a function may have moved from one library to another.
+        all.by_name.retain(|name, _| !flushes && !restored.by_name.contains_key(name));
+        restored.by_name.iter().try_for_each(|(name, library)| all.add(name, library, false))
+    };
+    edit_libraries(port, RedisReply::Done, restore).await
 }
 
 async fn function_delete(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -69,17 +91,7 @@ async fn function_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     }
     let (port, replaces) = (&it.session.port, !options.is_empty());
     let (name, library) = port.node.parse_library(code.clone()).await?;
-    let add = |all: &mut FunctionLibraries| {
-        if all.by_name.remove(&name).is_some() && !replaces {
-            return Err(format!("Library '{name}' already exists").into());
-        }
-        if let Some((_, taken)) = library.functions.iter().find_map(|it| all.find_function(it.name.as_bytes())) {
-            return Err(format!("Function {} already exists", taken.name).into());
-        }
-        all.by_name.insert(name.clone(), library.clone());
-        Ok(())
-    };
-    edit_libraries(port, text_reply(&name), add).await
+    edit_libraries(port, text_reply(&name), |all| all.add(&name, &library, replaces)).await
 }
 
 async fn edit_libraries(

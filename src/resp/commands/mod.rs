@@ -29,6 +29,7 @@ mod info;
 mod introspection;
 mod keyspace;
 mod pubsub;
+mod script;
 mod server;
 mod tracking;
 mod transaction;
@@ -48,7 +49,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .subcommands(acl::SUBCOMMANDS)
         .doc("CAT|DELUSER|DRYRUN|GENPASS|GETUSER|LIST|LOG|SAVE|SETUSER|USERS|WHOAMI [...]",
              "Shows and changes the cluster's users."),
-    declare_command("ASKING", 0..=0, CONNECTION, &[], Immediate(|_| Ok(RedisReply::Done)))
+    declare_command("ASKING", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(|_| Ok(RedisReply::Done)))
         .doc("", "Does nothing: slots are never in a migrating state."),
     declare_command("AUTH", 1..=2, NO_AUTH, &[ImmediateInMulti, ExtraIsSyntaxError], Async(|it| Box::pin(client::auth(it))))
         .doc("[username] password", "Authenticates with a token, or a username and password."),
@@ -56,7 +57,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .subcommands(client::SUBCOMMANDS)
         .doc("CACHING|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|REPLY|SETINFO|SETNAME|TRACKING|TRACKINGINFO|UNBLOCK [...]",
              "Inspects, configures and closes connections."),
-    declare_command("CLUSTER", 1..=UNLIMITED_ARGS, CONNECTION, &[], Async(|it| Box::pin(server::cluster_command(it))))
+    declare_command("CLUSTER", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Async(|it| Box::pin(server::cluster_command(it))))
         .doc("COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|SHARDS|SLOTS [...]",
              "Returns the slot layout, on the Redis Cluster port."),
     declare_command("COMMAND", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::bare_command_info_or_help))
@@ -79,9 +80,9 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[ASYNC|SYNC]", "Deletes all keys."),
     declare_command("FLUSHDB", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHDB")], Async(|it| Box::pin(keyspace::flush_all_keys(it))))
         .doc("[ASYNC|SYNC]", "Deletes all keys."),
-    declare_command("FUNCTION", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(function::handle_other_function_subcmd))
+    declare_command("FUNCTION", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(function::SUBCOMMANDS)
-        .doc("DELETE|FLUSH|KILL|LIST|LOAD|STATS [...]", "Loads, lists and deletes function libraries, cluster-wide."),
+        .doc("DELETE|DUMP|FLUSH|KILL|LIST|LOAD|RESTORE|STATS [...]", "Loads, lists and deletes function libraries, cluster-wide."),
     declare_command("HELLO", 0..=UNLIMITED_ARGS, NO_AUTH, &[ImmediateInMulti], Async(|it| Box::pin(client::hello(it))))
         .doc("[2|3 [AUTH username password] [SETNAME name]]", "Selects the protocol version."),
     declare_command("INFO", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(|it| Ok(info::handle_info(&it.session.port, it.args))))
@@ -121,9 +122,9 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Returns `master`: every node accepts writes."),
     declare_command("SCAN", 1..=UNLIMITED_ARGS, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::scan(it))))
         .doc("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Iterates over keys with a cursor."),
-    declare_command("SCRIPT", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(server::script_command))
-        .subcommands(server::SCRIPT)
-        .doc("EXISTS|FLUSH|HELP|KILL|LOAD [...]", "Manages the node's script cache for EVALSHA."),
+    declare_command("SCRIPT", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
+        .subcommands(script::SUBCOMMANDS)
+        .doc("EXISTS|FLUSH|HELP|KILL|LOAD [...]", "Manages the script cache for EVALSHA, on all nodes."),
     declare_command("SELECT", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(|it| check_db_index(&it.args[0]).map(|()| RedisReply::Done)))
         .doc("0", "Does nothing: there is one database."),
     declare_command("SLOWLOG", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
@@ -148,7 +149,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Unwatches all keys."),
     declare_command("WAIT", 2..=2, CONNECTION, &[DeferredInMulti], Immediate(server::wait_reply_from_quorum_size))
         .doc("replicas timeout", "Returns how many replicas have each acknowledged write on disk."),
-    declare_command("WAITAOF", 3..=3, CONNECTION, &[], Immediate(server::waitaof_reply_from_quorum_size))
+    declare_command("WAITAOF", 3..=3, CONNECTION, &[DeferredInMulti], Immediate(server::waitaof_reply_from_quorum_size))
         .doc("local replicas timeout", "Returns 1 for the leader, then the result of WAIT."),
     declare_command("WATCH", 1..=UNLIMITED_ARGS, TRANSACTION, &[ImmediateInMulti, Watches], Async(|it| Box::pin(transaction::watch(it))))
         .key_spec(KeySpec::ALL)

@@ -7,7 +7,6 @@ use steadfast_state::failure::{Failure, FailureKind};
 
 use super::keyspace;
 use crate::resp::cluster::RedisClusterTopology;
-use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
 use crate::resp::reply::{count_reply, report_reply, text_reply, unknown_or_wrong_arity};
@@ -27,19 +26,6 @@ pub(super) const SLOWLOG: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("LEN", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.port.stats().slow_log_len())))),
     RedisSubcommandSpec("RESET", 0..=0, &[], Immediate(|it| Ok(it.session.port.stats().reset_slow_log()))),
 ];
-
-/// The node owns the script cache, and checks the arguments.
-pub(super) const SCRIPT: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec("EXISTS", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
-    RedisSubcommandSpec("FLUSH", 0..=UNLIMITED_ARGS, &[Admin, Audit("SCRIPT FLUSH")], Immediate(script_command)),
-    RedisSubcommandSpec("HELP", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
-    RedisSubcommandSpec("KILL", 0..=UNLIMITED_ARGS, &[Admin], Immediate(script_command)),
-    RedisSubcommandSpec("LOAD", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
-];
-
-pub(super) fn script_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.node.run_script_cache_subcommand(&it.argv[1..])
-}
 
 pub(super) fn role(_: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(RedisReply::List(vec![text_reply("master"), RedisReply::Integer(0), RedisReply::List(Vec::new())]))

@@ -90,3 +90,45 @@ fn slow_scripts_take_effect_once_and_endless_ones_never() {
         assert_eq!(replies, format!(":5 {ended} :6"));
     });
 }
+
+#[test]
+fn a_script_loaded_in_a_transaction_runs_in_it() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let hash = steadfast_lua::sha1_hex(b"return 7");
+        let commands = format!("MULTI\r\nSCRIPT LOAD 'return 7'\r\nEVALSHA {hash} 0\r\nUNWATCH\r\nASKING\r\nEXEC");
+        let replies = client.run_inline(&commands).await;
+        assert!(replies.ends_with(&format!("*4 $40 {hash} :7 +OK +OK")), "{replies}");
+    });
+}
+
+#[test]
+fn function_dumps_are_those_of_redis() {
+    /// Library `a` with function `f`, which Redis 7.0.15 has compressed.
+    const OF_REDIS: &str = r#""\xf5\xc3@E@c\x1f#!lua name=a\nredis.register_func\ttion('f', \xe0\x00\r\n) return 'a\xe0\x16\x00\x05' end)\n\x00\xdf\x87=\xfb\xeb\x9f/\xab""#;
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.send("FUNCTION DUMP\r\n").await;
+        client.expect_bytes(b"$10\r\n\n\x00]\x9b\\@\x0f\x7f\xa2\xda\r\n").await;
+        let load = |library: &str, function: &str| {
+            format!("FUNCTION LOAD \"#!lua name={library}\\nredis.register_function('{function}', function() end)\"")
+        };
+        let restore = |policy: &str| format!("FUNCTION RESTORE {OF_REDIS} {policy}");
+        for (command, reply) in [
+            (load("b", "f"), "$1 b"),
+            (restore("REPLACE"), "-ERR Function f already exists"),
+            (restore("FLUSH") + "\r\nFCALL f 0", "+OK $32 aaaa"),
+            (restore(""), "-ERR Library a already exists"),
+            (load("c", "g"), "$1 c"),
+            (restore("REPLACE") + "\r\nFCALL g 0", "+OK $-1"),
+            (restore("MERGE"), "-ERR Wrong restore policy"),
+            ("FUNCTION RESTORE 0123456789ab".into(), "-ERR DUMP payload version or checksum are wrong"),
+        ] {
+            let found = client.run_inline(&command).await;
+            assert!(found.starts_with(reply), "{command}: {found}");
+        }
+        let dump: String = port.node.libraries().dump().iter().map(|byte| format!("\\x{byte:02x}")).collect();
+        let replies = client.run_inline(&format!("FUNCTION FLUSH\r\nFUNCTION RESTORE \"{dump}\"\r\nFCALL g 0")).await;
+        assert_eq!(replies, "+OK +OK $-1");
+    });
+}

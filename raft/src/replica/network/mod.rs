@@ -344,6 +344,7 @@ where
         | PeerRequestKind::Room
         | PeerRequestKind::History
         | PeerRequestKind::NotifyFlags
+        | PeerRequestKind::Script
         | PeerRequestKind::Cursor
         | PeerRequestKind::View
         | PeerRequestKind::Claim

@@ -49,7 +49,7 @@ const fn script_command_spec(name: &'static str, synopsis: &'static str, summary
 pub(crate) const EVAL: CommandSpec =
     script_command_spec("EVAL", EVAL_SYNOPSIS, "Runs a Lua script atomically: all or nothing.");
 pub(crate) const EVALSHA: CommandSpec =
-    script_command_spec("EVALSHA", EVALSHA_SYNOPSIS, "Runs a script cached on this node, by its SHA-1.");
+    script_command_spec("EVALSHA", EVALSHA_SYNOPSIS, "Runs a cached script by its SHA-1.");
 pub(crate) const EVAL_RO: CommandSpec = script_command_spec("EVAL_RO", EVAL_SYNOPSIS, "Read-only variant of EVAL.");
 pub(crate) const EVALSHA_RO: CommandSpec =
     script_command_spec("EVALSHA_RO", EVALSHA_SYNOPSIS, "Read-only variant of EVALSHA.");
@@ -71,6 +71,11 @@ const NOT_ALLOWED_HERE: Failure = Failure::from_static(
     FailureKind::Limit,
     "This Redis command is not allowed from script here, though it is in Redis",
 );
+
+/// Whether a command's first argument is the hash of a script.
+pub fn is_evalsha(name: &[u8]) -> bool {
+    [EVALSHA.name, EVALSHA_RO.name].iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+}
 
 fn check_script_args(args: &mut RedisArgParser<'_>) -> Result<(), Failure> {
     args.next_bytes()?;

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::types::Value;
-use steadfast_codec::{Encode, layout};
+use steadfast_codec::{Encode, layout, limits};
+use steadfast_rdb::functions;
+
+use crate::failure::Failure;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionLibraries {
@@ -34,6 +37,28 @@ impl FunctionLibraries {
             let mut functions = library.functions.iter();
             Some((library, functions.find(|it| name.eq_ignore_ascii_case(it.name.as_bytes()))?))
         })
+    }
+
+    /// Adds a library. One of the same name is an error, unless it `replaces`.
+    pub fn add(&mut self, name: &str, library: &FunctionLibrary, replaces: bool) -> Result<(), Failure> {
+        if self.by_name.remove(name).is_some() && !replaces {
+            return Err(format!("Library '{name}' already exists").into());
+        }
+        if let Some((_, taken)) = library.functions.iter().find_map(|it| self.find_function(it.name.as_bytes())) {
+            return Err(format!("Function {} already exists", taken.name).into());
+        }
+        self.by_name.insert(name.to_owned(), library.clone());
+        Ok(())
+    }
+
+    /// Returns the payload of `FUNCTION DUMP`.
+    pub fn dump(&self) -> Vec<u8> {
+        functions::encode_libraries(self.by_name.values().map(|library| library.code.as_bytes()))
+    }
+
+    /// Returns the code of each library in such a payload.
+    pub fn codes_in_dump(payload: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
+        functions::decode_libraries(payload, limits::LIBRARIES_BYTES_MAX).map_err(|error| error.to_string().into())
     }
 
     pub fn encoded_bytes(&self) -> usize {
