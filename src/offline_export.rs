@@ -13,7 +13,7 @@ use steadfast_cli::command::CliError;
 use steadfast_cli::command::export::ExportCliArgs;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::offline_export::{OfflineExportSummary, OfflineShardSummary, UnexportedShard};
-use steadfast_codec::types::{LogTime, ShardId};
+use steadfast_codec::types::{Database, LogTime, ShardId};
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
@@ -102,7 +102,7 @@ fn write_export(
 /// Writes the keys of a shard. Returns how many there were.
 fn write_shard_keys(state: &ShardStateMachine, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
     let mut count = 0;
-    for (key, stored) in state.scan(prefix).take_while(|(key, _)| key.starts_with(prefix)) {
+    for (key, stored) in state.scan(Database::ZERO, prefix, b"") {
         if let Some(stored) = stored {
             let line = key_line(key, stored, state.now());
             match stored.as_collection() {

@@ -21,7 +21,7 @@ use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::ClusterId;
+use steadfast_codec::types::{ClusterId, Database};
 use steadfast_raft::node::api::{
     ForwardingMode, KeyContent, KeyListPage, KeyScanRangeAndLimits, ListedKey, LocalClusterStatus, ReadConsistency,
     RequestError, ValueType,
@@ -90,7 +90,7 @@ fn parse_list_request(
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let with_values = query.parse_bool_param(QueryParam::Values)?;
     let keys_max = keys_max.unwrap_or(most);
-    Ok((KeyScanRangeAndLimits { from, prefix, keys_max, bytes_max: 0, with_values }, timeout))
+    Ok((KeyScanRangeAndLimits { db: Database::ZERO, from, prefix, keys_max, bytes_max: 0, with_values }, timeout))
 }
 
 /// Rejects a cross-shard request that disables forwarding.
@@ -214,7 +214,7 @@ mod tests {
 
     fn expected_scan(from: &'static [u8], prefix: &'static [u8]) -> KeyScanRangeAndLimits {
         let (from, prefix) = (Bytes::from_static(from), Bytes::from_static(prefix));
-        KeyScanRangeAndLimits { from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
+        KeyScanRangeAndLimits { db: Database::ZERO, from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
     }
 
     #[test]

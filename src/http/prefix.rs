@@ -8,6 +8,7 @@ use bytes::Bytes;
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
+use steadfast_codec::types::Database;
 use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ pub(super) async fn handle_delete_prefix(
     let login = app.login.clone().unwrap_or_else(default);
     // The prefix is not logged: it may be a whole key.
     let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
-    match app.node.delete_prefix(&prefix, deadline).await {
+    match app.node.delete_prefix(Some(Database::ZERO), &prefix, deadline).await {
         Ok(DeletePrefixResult { deleted, complete }) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));

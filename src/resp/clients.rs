@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::types::Database;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, subcommand_arity_error};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
@@ -56,6 +57,7 @@ pub(super) struct RedisClientDetails {
     pub(super) library: Bytes,
     pub(super) library_version: Bytes,
     pub(super) protocol: u8,
+    pub(super) db: Database,
     pub(super) command: &'static str,
     /// How many channels, patterns and shard channels it listens to.
     pub(super) subscriptions: [usize; 3],
@@ -326,6 +328,7 @@ impl RedisClientInfo {
             library,
             library_version,
             protocol,
+            db,
             command,
             subscriptions,
             block_state,
@@ -344,7 +347,7 @@ impl RedisClientInfo {
         };
         writeln!(
             out,
-            "id={number} addr={address} laddr={local} name={} age={} idle={} flags={flag} db=0 sub={sub} psub={psub} \
+            "id={number} addr={address} laddr={local} name={} age={} idle={} flags={flag} db={db} sub={sub} psub={psub} \
              ssub={ssub} cmd={} user={user} redir={redirect} resp={protocol} lib-name={} lib-ver={}",
             name.escape_ascii(),
             age / 1_000,

@@ -18,7 +18,6 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
-use super::port::RedisPortState;
 use super::reply::{is_definitely_not_applied, too_many_args_error};
 use super::session::RedisSession;
 use super::subscriptions::SubscriptionCommand;
@@ -270,7 +269,7 @@ impl ConnectionCommandTable {
     /// Runs a permitted command, and writes it to the audit log if required.
     pub(super) async fn run(self, session: &mut RedisSession, args: &[Bytes]) -> RedisReply {
         let Some(command) = self.find_by_name(&args[0]).filter(|it| it.accepts_arg_count(args)) else {
-            return self.unhandled_command_error(&session.port, args).into();
+            return self.unhandled_command_error(session, args).into();
         };
         let Some(action) = command.audit_action(args) else {
             return self.invoke(session, command, args).await.unwrap_or_else(RedisReply::from);
@@ -314,13 +313,14 @@ impl ConnectionCommandTable {
     }
 
     /// Returns the error for words that no handler takes.
-    pub(super) fn unhandled_command_error(self, port: &RedisPortState, words: &[Bytes]) -> Failure {
+    pub(super) fn unhandled_command_error(self, session: &RedisSession, words: &[Bytes]) -> Failure {
         if let Some(command) = self.find_by_name(&words[0]) {
             let is_syntax = command.has_flag(ConnectionCommandFlag::ExtraIsSyntaxError) && 1 < words.len();
             return if is_syntax { SYNTAX_ERROR } else { wrong_arity_error(command.name) };
         }
         if CommandSpec::by_name(&words[0]).is_some() {
-            return port.node.parse_call(&words[0], words[1..].to_vec()).err().unwrap_or(SYNTAX_ERROR);
+            let call = session.port.node.parse_call(session.db_for_next_command(), &words[0], words[1..].to_vec());
+            return call.err().unwrap_or(SYNTAX_ERROR);
         }
         let mut args = String::new();
         for word in &words[1..] {

@@ -269,11 +269,11 @@ impl RedisSession {
         }
         args.remove(0);
         if operation.keys.last < 0
-            && let Some(split) = split_by_slot(&self.port, (number, operation), &args).transpose()
+            && let Some(split) = split_by_slot(&self.port, self.db, (number, operation), &args).transpose()
         {
             return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
-        match self.port.node.validate_call(number, args) {
+        match self.port.node.validate_call(self.db, number, args) {
             Ok(call) => match call.blocking_spec() {
                 Some(wait) => ClassifiedRedisCommand::Blocking(call, wait),
                 None => ClassifiedRedisCommand::Batched(call),
@@ -341,7 +341,7 @@ impl RedisSession {
                 let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
                 format!("Can't execute '{name}': only {allowed} are allowed in this context").into()
             }
-            Some(_) | None => COMMANDS.unhandled_command_error(&self.port, args),
+            Some(_) | None => COMMANDS.unhandled_command_error(self, args),
         }
     }
 
@@ -367,9 +367,9 @@ impl RedisSession {
             }
         }
         let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
-            return Err(COMMANDS.unhandled_command_error(&self.port, args));
+            return Err(COMMANDS.unhandled_command_error(self, args));
         };
-        match self.port.node.validate_call(number, deep_copy_args(&args[1..])) {
+        match self.port.node.validate_call(self.db_for_next_command(), number, deep_copy_args(&args[1..])) {
             Err(why) if is_error_deferred_to_exec(operation, args.len() - 1, &why) => Ok(None),
             parsed => parsed.map(Some),
         }

@@ -33,7 +33,7 @@ pub(super) async fn execute_blocking(
     }
     let queues = Arc::clone(&session.port.wait_queues);
     queues.yield_if_many_keys(wait.keys.len()).await;
-    let call = RedisCall { operation: call.operation, args: deep_copy_args(&call.args) };
+    let call = RedisCall { args: deep_copy_args(&call.args), ..*call };
     session.client.lock_details().command = CommandSpec::by_number(call.operation).map_or("", |it| it.name);
     let mut blocking = BlockingCall::new(queues, session.login.node.clone(), call, wait);
     let result = match blocking.try_without_blocking().await.transpose() {

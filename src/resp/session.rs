@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
 use tokio::time::Instant;
 
@@ -22,6 +23,7 @@ pub(super) struct RedisSession {
     pub(super) port: Arc<RedisPortState>,
     pub(super) client: Arc<RedisClientInfo>,
     pub(super) protocol: RespVersion,
+    pub(super) db: Database,
     /// Its identity. Not valid while the login deadline is set.
     pub(super) login: ClientLogin,
     /// When an unauthenticated client must have logged in.
@@ -44,6 +46,7 @@ impl RedisSession {
             port,
             client,
             protocol: RespVersion::default(),
+            db: Database::ZERO,
             login,
             login_deadline,
             consistency: ReadConsistency::default(),
@@ -52,6 +55,11 @@ impl RedisSession {
             tracking: ConnectionTracking::default(),
             has_quit: false,
         }
+    }
+
+    /// Returns the database of the next command: in a transaction, a queued `SELECT` counts.
+    pub(super) fn db_for_next_command(&self) -> Database {
+        self.transaction.selected_db().unwrap_or(self.db)
     }
 
     pub(super) fn needs_login(&self) -> bool {

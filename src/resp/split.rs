@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::Slot;
+use steadfast_codec::types::{Database, Slot};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -30,6 +30,7 @@ pub(super) enum CrossSlotReplyMerge {
 /// Splits a command, if it may be split and needs to be.
 pub(super) fn split_by_slot(
     port: &RedisPortState,
+    db: Database,
     (number, operation): (u16, &CommandSpec),
     args: &[Bytes],
 ) -> Result<Option<CrossSlotSplitCommand>, Failure> {
@@ -54,7 +55,7 @@ pub(super) fn split_by_slot(
     keys.sort_unstable();
     let call = |keys: &[(Slot, usize)]| {
         let args = keys.iter().flat_map(|(_, at)| &args[at * step..][..step]);
-        port.node.validate_call(number, args.cloned().collect())
+        port.node.validate_call(db, number, args.cloned().collect())
     };
     let mut parts = Vec::new();
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {

@@ -361,7 +361,7 @@ mod tests {
 
     fn test_call(name: &'static str) -> RedisCall {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-        RedisCall { operation, args: vec![Bytes::from_static(b"k")] }
+        RedisCall::new(operation, vec![Bytes::from_static(b"k")])
     }
 
     fn encode_as_resp2(reply: &RedisReply) -> String {

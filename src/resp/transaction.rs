@@ -5,9 +5,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::CROSSSLOT;
+use steadfast_state::commands::args::parse_db;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
@@ -21,7 +22,7 @@ use crate::listener::MemoryReservation;
 /// Memory that a watched key takes besides its name.
 const WATCHED_MEMORY_BYTES: usize = 128;
 /// Bytes reserved for it in a log entry, besides its name.
-const WATCHED_ENTRY_BYTES: usize = 18;
+const WATCHED_ENTRY_BYTES: usize = 22;
 
 const TOO_LONG: &str = "the transaction is too long";
 const EARLIER_ERRORS: Failure =
@@ -62,6 +63,8 @@ struct MultiQueue {
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
     deferred: CommandsDeferredAfterExec,
+    /// What its last `SELECT` chose. The connection follows only when that runs, among the deferred commands.
+    db: Option<Database>,
     /// Their bytes in a log entry.
     entry_bytes: usize,
     memory_bytes: usize,
@@ -85,6 +88,10 @@ impl MultiState {
     /// Returns what the open transaction has queued.
     pub(super) fn queued(&self) -> Option<(&[RedisCall], &CommandsDeferredAfterExec)> {
         self.queue.as_ref().map(|queue| (&queue.calls[..], &queue.deferred))
+    }
+
+    pub(super) fn selected_db(&self) -> Option<Database> {
+        self.queue.as_ref()?.db
     }
 
     pub(super) fn is_watching(&self) -> bool {
@@ -150,8 +157,8 @@ impl MultiState {
         }
     }
 
-    pub(super) async fn watch(&mut self, port: &RedisPortState, keys: &[Bytes]) -> Result<(), Failure> {
-        self.add_watched(port, keys).await.inspect_err(|_| self.record_failed_watch(keys))?;
+    pub(super) async fn watch(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
+        self.add_watched(port, db, keys).await.inspect_err(|_| self.record_failed_watch(keys))?;
         if self.failed_watches != WatchCommandErrors::None
             && self.failed_watches == WatchCommandErrors::One(hash_keys(keys))
         {
@@ -160,16 +167,17 @@ impl MultiState {
         Ok(())
     }
 
-    async fn add_watched(&mut self, port: &RedisPortState, keys: &[Bytes]) -> Result<(), Failure> {
+    async fn add_watched(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
         for key in keys {
+            let key = Key::new(db, Bytes::copy_from_slice(key))?;
             // The first sight of a key counts.
-            if self.watched.iter().any(|watched| watched.key.as_bytes() == key) {
+            if self.watched.iter().any(|watched| watched.key == key) {
                 continue;
             }
-            if self.watched.len() == limits::TRANSACTION_ITEMS_MAX {
+            let has_room = key.as_bytes().len() + WATCHED_ENTRY_BYTES <= self.calls_bytes_max();
+            if self.watched.len() == limits::TRANSACTION_ITEMS_MAX || !has_room {
                 return Err("too many keys are watched".into());
             }
-            let key = Key::try_from(Bytes::copy_from_slice(key))?;
             let (key_bytes, slot) = (key.as_bytes().len(), Slot::for_key(&key));
             if !self.parked.try_resize(self.memory_bytes() + key_bytes + WATCHED_MEMORY_BYTES) {
                 return Err(Failure::custom(
@@ -207,6 +215,11 @@ impl MultiState {
         if call.is_some() && is_fcall(&args[0]) {
             queue.functions.push((queue.calls.len(), deep_copy_args(&args[..2])));
             queue.memory_bytes += args_memory_bytes(&args[..2]);
+        }
+        if let [name, db] = args
+            && name.eq_ignore_ascii_case(b"SELECT")
+        {
+            queue.db = parse_db(db).ok().or(queue.db);
         }
         match call {
             Some(call) => queue.calls.push(call),
@@ -268,7 +281,7 @@ fn reparse_queued_fcalls(
 ) -> Result<(), Failure> {
     let mut bytes: usize = calls.iter().map(RedisCall::encoded_bytes).sum();
     for (index, head) in functions {
-        let call = node.parse_call(&head[0], [&head[1..], &calls[index].args[1..]].concat())?;
+        let call = node.parse_call(calls[index].db, &head[0], [&head[1..], &calls[index].args[1..]].concat())?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();
         if calls_bytes_max < bytes {
             return Err(TOO_LONG.into());

@@ -45,6 +45,9 @@ pub struct LineOf<Items> {
     /// The base64url of the key, where it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
+    /// The key's database. Left out for 0.
+    #[serde(default, skip_serializing_if = "super::is_default_db")]
+    pub db: u8,
     /// The value, where it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,

@@ -34,7 +34,16 @@ use std::time::Duration;
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// The default write timeout.
 pub const WRITE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// Longest key, in bytes.
+/// Longest key that a request names, in bytes.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
+/// Longest key of a Redis command or an import. A server may be set to refuse shorter ones.
+pub const LONG_KEY_BYTES_MAX: usize = 256 << 10;
+/// The number of databases. The first is 0.
+pub const DATABASES: u8 = 16;
 /// Longest value, in bytes. A server may be set to refuse shorter ones.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_default_db(db: &u8) -> bool {
+    *db == 0
+}

@@ -118,6 +118,24 @@ impl<T, F: CustomFieldCodec<T>> CustomFieldCodec<Option<T>> for OptionalValueCod
     }
 }
 
+/// A key's name or a bound of names: a `u16` length and the bytes. Since 0.3, the greatest length says that a `u32` one
+/// follows.
+#[derive(Debug)]
+pub struct KeyNameCodec;
+
+impl CustomFieldCodec<Bytes> for KeyNameCodec {
+    fn put(&self, name: &Bytes, out: &mut impl ByteSink) {
+        if name.len() < u16::MAX.into() { out.put_bytes16(name) } else { (u16::MAX, name).put(out) }
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<Bytes, DecodeError> {
+        match input.read()? {
+            u16::MAX => input.read(),
+            len => input.read_raw(len.into()),
+        }
+    }
+}
+
 /// A `T` that is encoded as a `W`: the conversions to `W` and back.
 #[derive(Debug)]
 pub struct ConvertingCodec<T, W>(pub fn(&T) -> W, pub fn(W) -> Result<T, DecodeError>);

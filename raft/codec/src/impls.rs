@@ -9,11 +9,10 @@ use bytes::Bytes;
 use super::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 use crate::limits;
 use crate::types::{
-    BootNumber, ClusterId, DirectoryId, GroupId, Key, LeaderTerm, LogPosition, LogTime, MembershipOperationId, NodeId,
+    BootNumber, ClusterId, DirectoryId, GroupId, LeaderTerm, LogPosition, LogTime, MembershipOperationId, NodeId,
     ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch, TtlMs, Value, Vote, WalSequence,
 };
 
-const _: () = assert!(limits::KEY_BYTES_MAX <= u16::MAX as usize);
 const _: () = assert!(limits::VALUE_BYTES_MAX <= u32::MAX as usize);
 
 /// Implements both traits from two expressions. Type parameters must have an encoding themselves.
@@ -198,11 +197,6 @@ encoding!(for GroupId,
 encoding!(for Slot,
     |slot, out| slot.number().put(out),
     |input| Self::new(input.read()?).ok_or(DecodeError::OutOfBounds { what: "slot" }));
-
-encoding!(for Key, |key, out| out.put_bytes16(key.as_bytes()), |input| {
-    let len = input.read_len16(limits::KEY_BYTES_MAX, "key")?;
-    Self::try_from(input.read_raw(len)?).map_err(|_empty| DecodeError::OutOfBounds { what: "key" })
-});
 
 encoding!(for Value, |value, out| out.put_bytes32(value.as_bytes()), |input| {
     let len = input.read_len32(limits::VALUE_BYTES_MAX, "value")?;

@@ -17,6 +17,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 mod formats;
 mod impls;
+mod key;
 pub mod limits;
 mod macros;
 pub mod types;
@@ -25,8 +26,8 @@ pub mod types;
 mod tests;
 
 pub use self::formats::{
-    ConvertingCodec, CustomFieldCodec, LIST32, LengthPrefixedListCodec, MILLIS32, MILLIS64, NODE_OR_ZERO, NODES,
-    OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec, ValidatedListCodec, ValueWithCodec,
+    ConvertingCodec, CustomFieldCodec, KeyNameCodec, LIST32, LengthPrefixedListCodec, MILLIS32, MILLIS64, NODE_OR_ZERO,
+    NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec, ValidatedListCodec, ValueWithCodec,
 };
 
 /// Why bytes could not be decoded. Nothing was changed.

@@ -3,7 +3,12 @@
 
 use std::time::Duration;
 
+/// Longest key that HTTP names, and that releases before 0.3 store.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
+/// Longest key of any kind: the most that the setting `key_bytes_max` can allow.
+pub const LONG_KEY_BYTES_MAX: usize = 256 << 10;
+/// The default of that setting.
+pub const LONG_KEY_BYTES_DEFAULT: usize = 64 << 10;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Longest name of a channel, and longest pattern of names.
 pub const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX;
@@ -367,7 +372,7 @@ const _: () = assert!(USERS_BYTES_MAX < TRANSACTION_BYTES_MAX);
 // A script is forwarded with the rights of its caller.
 const _: () = assert!(ENTRY_BYTES_MAX + (USER_ITEMS_MAX + 2) * GRANT_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < ENTRY_BYTES_MAX);
-const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
+const _: () = assert!(LONG_KEY_BYTES_MAX + VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(2 * (TRANSACTION_READ_BYTES_MAX as usize) < FRAME_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + ENTRY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + ENTRY_BYTES_MAX < BATCH_BYTES_MAX);
@@ -375,9 +380,10 @@ const _: () = assert!(PEER_SILENCE_MAX.as_millis() < APPEND_RESPONSE_TIMEOUT.as_
 const _: () = assert!(8 * BOOTS_KEPT_MAX + 5 * TEXT_BYTES_MAX < HANDSHAKE_BYTES_MAX);
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
 const _: () = assert!((CONNECTIONS_MAX as u64) < FILES_RESERVED);
-const _: () = assert!(6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 1_024 < IMPORT_LINE_BYTES_MAX);
+const _: () = assert!(6 * (LONG_KEY_BYTES_MAX + VALUE_BYTES_MAX) + 1_024 < IMPORT_LINE_BYTES_MAX);
 const _: () = assert!(2 * SCAN_PAGE_BYTES_MAX <= PAGE_BYTES_MAX);
-const _: () = assert!(SCAN_PAGE_BYTES_MAX + VALUE_BYTES_MAX + 64 * PAGE_KEYS_MAX + KEY_BYTES_MAX < FRAME_BYTES_MAX);
+const _: () =
+    assert!(SCAN_PAGE_BYTES_MAX + VALUE_BYTES_MAX + 64 * PAGE_KEYS_MAX + 2 * LONG_KEY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(2 * TEXT_BYTES_MAX * NODES_MAX < ENTRY_BYTES_MAX / 2);
 const _: () = assert!(8 * NODES_MAX * (SHARDS_MAX as usize + 1) < ENTRY_BYTES_MAX / 2);
 const _: () = assert!((SHARDS_MAX as usize + 1) * (100 + 16 * NODES_MAX) < FRAME_BYTES_MAX);

@@ -8,6 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use crate::key::{Database, Key, KeyError, KeyHeader};
 use crate::limits;
 
 /// A server process, for the cluster's lifetime. Ids start at 1 and are never reused.
@@ -114,21 +115,9 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// A key: 1 to [`limits::KEY_BYTES_MAX`] bytes, any bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Bytes);
-
 /// A value: at most [`limits::VALUE_BYTES_MAX`] bytes, any bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value(Bytes);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum KeyError {
-    #[error("the key is empty; a key has 1 to {} bytes", limits::KEY_BYTES_MAX)]
-    Empty,
-    #[error("the key has {bytes} bytes; a key has 1 to {} bytes", limits::KEY_BYTES_MAX)]
-    TooLong { bytes: usize },
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value has {bytes} bytes; a value has at most {}", limits::VALUE_BYTES_MAX)]
@@ -215,7 +204,7 @@ impl Slot {
     pub const COUNT: u16 = 16_384;
 
     /// Returns the slot of `key`, as Redis Cluster computes it: CRC16/XMODEM of the key, or of the
-    /// first non-empty `{tag}` in it, so that related keys can be kept together.
+    /// first non-empty `{tag}` in it, so that related keys can be kept together. The database does not count.
     #[inline]
     pub fn for_key(key: &Key) -> Self {
         Self::for_key_bytes(key.as_bytes())
@@ -245,28 +234,6 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     match rest.iter().position(|&byte| byte == b'}') {
         None | Some(0) => key,
         Some(close) => &rest[..close],
-    }
-}
-
-impl Key {
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    pub fn into_bytes(self) -> Bytes {
-        self.0
-    }
-}
-
-impl TryFrom<Bytes> for Key {
-    type Error = KeyError;
-
-    fn try_from(bytes: Bytes) -> Result<Self, KeyError> {
-        match bytes.len() {
-            0 => Err(KeyError::Empty),
-            len if limits::KEY_BYTES_MAX < len => Err(KeyError::TooLong { bytes: len }),
-            _ => Ok(Self(bytes)),
-        }
     }
 }
 
@@ -392,12 +359,6 @@ impl fmt::Display for LogPosition {
 impl fmt::Display for Vote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.term, if self.committed { "" } else { "?" })
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.escape_ascii())
     }
 }
 

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::Value;
+use steadfast_codec::types::{Database, Value};
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::RedisReply;
@@ -41,7 +41,15 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
     check_name("Library", name)?;
     super::check_syntax(body)?;
     let text = &wrap_library_code(code, LIST_FUNCTIONS);
-    let script = ScriptInvocation { text, is_hash: false, is_read_only: true, keys: &[], args: &[], operation: None };
+    let script = ScriptInvocation {
+        text,
+        is_hash: false,
+        is_read_only: true,
+        db: Database::ZERO,
+        keys: &[],
+        args: &[],
+        operation: None,
+    };
     let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default()), ..Default::default() };
     let (listed, _) = super::run_script(&script, ScriptScratchKeyspace::new(Keyspace::default(), &no_rights));
     let RedisReply::List(listed) = listed? else { return Err("No functions registered".into()) };

@@ -22,7 +22,7 @@ fn eval_command(text: &str, args: &[&str]) -> LogCommand {
     let args = [text].into_iter().chain(args.iter().copied());
     let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
     let options = BatchExecutionContext { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, ..Default::default() };
-    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], options))
+    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisCall::new(operation, args)], options))
 }
 
 /// Applies a script as a shard does, on a replica that runs it and one that does not. Both must be the same then.

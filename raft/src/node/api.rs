@@ -51,7 +51,10 @@ pub enum RequestRefusal {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     /// A node of the cluster runs a release that does not know the operation yet.
-    #[error("this needs release {} on every node, and a node of the cluster runs an earlier one", ReleaseVersion::V0_2)]
+    #[error(
+        "a node of the cluster runs an earlier release, which lacks this; finish the upgrade to {} first",
+        ReleaseVersion::LATEST
+    )]
     OldRelease,
     #[error("{why}")]
     Forbidden {

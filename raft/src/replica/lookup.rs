@@ -5,7 +5,7 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
 use rand::RngExt as _;
-use steadfast_codec::types::{Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
+use steadfast_codec::types::{Database, Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::context::CommandLimitsAndSeed;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
@@ -73,6 +73,9 @@ pub(crate) trait ReadQuery: Send + Sync {
     /// Returns the keys of the read at `index`.
     fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]>;
 
+    /// Returns their database.
+    fn db(&self, index: usize) -> Database;
+
     /// Returns for each answered read whether it found anything.
     fn hit_flags(body: &Self::Body) -> impl Iterator<Item = bool>;
 
@@ -99,6 +102,10 @@ impl ReadQuery for Key {
 
     fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.as_bytes())
+    }
+
+    fn db(&self, _index: usize) -> Database {
+        Self::db(self)
     }
 
     fn hit_flags(found: &Self::Body) -> impl Iterator<Item = bool> {
@@ -141,6 +148,10 @@ impl ReadQuery for Vec<RedisCall> {
 
     fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]> {
         self[index].keys()
+    }
+
+    fn db(&self, index: usize) -> Database {
+        self[index].db
     }
 
     fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {

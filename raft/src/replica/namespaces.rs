@@ -1,5 +1,7 @@
 //! What a replica counts for each namespace.
 
+use steadfast_codec::types::Database;
+
 use super::Shard;
 use super::lookup::ReadQuery;
 
@@ -24,8 +26,8 @@ impl Shard {
         if namespaces.is_empty() {
             return;
         }
-        let count = |position: usize, key: &[u8], is_hit: bool| {
-            let Ok(index) = namespaces.settings().binary_search_by_key_prefix(key) else { return };
+        let count = |position: usize, db: Database, key: &[u8], is_hit: bool| {
+            let Ok(index) = namespaces.settings().binary_search_by_key_prefix(&db.sort_key(key)) else { return };
             if position == 0 {
                 self.inner.counts.record_namespace_lookup(namespaces.settings(), index, is_hit);
             }
@@ -34,7 +36,7 @@ impl Shard {
             }
         };
         for (index, is_hit) in Q::hit_flags(body).enumerate() {
-            query.keys(index).enumerate().for_each(|(position, key)| count(position, key, is_hit));
+            query.keys(index).enumerate().for_each(|(position, key)| count(position, query.db(index), key, is_hit));
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::DecodeError;
 use steadfast_codec::types::{
-    Key, LeaderTerm, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs, Value,
+    Database, Key, LeaderTerm, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs, Value,
 };
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -42,7 +42,7 @@ fn read_request<Q>(query: Q) -> ReadRequest<Q> {
 
 fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ShardKeyScanRequest {
     let (from, prefix) = (Bytes::from_static(b"a"), Bytes::new());
-    let scan = KeyScanRangeAndLimits { from, prefix, keys_max, bytes_max: 5, with_values: true };
+    let scan = KeyScanRangeAndLimits { db: Database::ZERO, from, prefix, keys_max, bytes_max: 5, with_values: true };
     ShardKeyScanRequest { shard: ShardId(3), scan, consistency }
 }
 

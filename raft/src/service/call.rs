@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use rand::RngExt as _;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ReleaseVersion, Revision, ShardId, Slot};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
@@ -45,19 +45,21 @@ pub enum DeletePrefixError {
 
 impl Node {
     /// Parses and validates a call from an operation's name and arguments.
-    pub fn parse_call(&self, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+    pub fn parse_call(&self, db: Database, name: &[u8], args: Vec<Bytes>) -> Result<RedisCall, Failure> {
         let unknown = || {
             let name = name.escape_ascii();
             Failure::from(format!("unknown command '{name}'"))
         };
         let (operation, _) = commands::CommandSpec::by_name(name).ok_or_else(unknown)?;
-        self.validate_call(operation, args)
+        self.validate_call(db, operation, args)
     }
 
     /// Validates a call from an operation's number and arguments.
-    pub fn validate_call(&self, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        let call = RedisCall { operation, args };
-        let spec = commands::validate_call(&call, self.cluster_release())?;
+    pub fn validate_call(&self, db: Database, operation: u16, args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        let call = RedisCall { operation, db, args };
+        // A new cluster has yet to record its release. The call waits for that, and is checked again.
+        let release = Some(self.cluster_release()).filter(|release| *release != ReleaseVersion::FIRST);
+        let spec = commands::validate_call(&call, release.unwrap_or(ReleaseVersion::LATEST))?;
         // Before it is measured: a script may be much longer than its name.
         let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
         let (bytes, bytes_max) = (call.encoded_bytes(), limits::TRANSACTION_BYTES_MAX);
@@ -108,6 +110,7 @@ impl Node {
             return Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")));
         }
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        self.check_calls_supported(calls.iter())?;
         self.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
         let read = ReadRequest { query: std::mem::take(calls), consistency };
         let response = self.inner.router.route_and_serve_with_retries(&read, self.forwarding, deadline).await;
@@ -146,15 +149,17 @@ impl Node {
         ReleaseVersion::V0_3 <= self.cluster_release()
     }
 
-    /// Deletes the keys with `prefix`, in one step on each shard. While a node still runs 0.2 it takes many, until no
-    /// key is left or the deadline is near.
+    /// Deletes the keys with `prefix` of one database, or else of all, in one step on each shard. While a node still
+    /// runs 0.2 it takes many, until no key is left or the deadline is near.
     pub async fn delete_prefix(
         &self,
+        db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<DeletePrefixResult, DeletePrefixError> {
         let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
+        self.check_db_supported(db.unwrap_or_default(), deadline).await.map_err(DeletePrefixError::NotApplied)?;
         let mut shards = self.all_or_locally_led_shards().map_err(refuse)?;
         let mut sum = DeletePrefixResult { deleted: 0, complete: true };
         // A step that deletes no key may still revoke miss leases.
@@ -165,7 +170,7 @@ impl Node {
             if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
                 return Ok(DeletePrefixResult { complete: false, ..sum });
             }
-            let step = async |shard| (shard, self.delete_prefix_step(shard, prefix, deadline).await);
+            let step = async |shard| (shard, self.delete_prefix_step(shard, db, prefix, deadline).await);
             let mut failed = None;
             for (shard, step) in join_all(std::mem::take(&mut shards).into_iter().map(step)).await {
                 match step {
@@ -208,6 +213,7 @@ impl Node {
     async fn delete_prefix_step(
         &self,
         shard: ShardId,
+        db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<(u64, bool), RequestError> {
@@ -217,31 +223,38 @@ impl Node {
         } else {
             vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
         };
-        let output = self.run_on_shard(shard, &DELPREFIX, args, deadline).await?;
-        let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
-        match list[..] {
-            [RedisReply::Integer(deleted), RedisReply::Integer(more)] => {
-                Ok((u64::try_from(deleted).unwrap_or(0), more != 0))
-            }
-            _ => unreachable!("it answers with two numbers"),
+        let dbs = self.databases().filter(|it| db.is_none_or(|db| db == *it));
+        let calls = dbs.map(|db| keyless_call(&DELPREFIX, db, args.clone())).collect();
+        let (mut sum, mut has_more) = (0, false);
+        for output in self.run_on_shard(shard, calls, deadline).await? {
+            let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
+            let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = list[..] else {
+                unreachable!("it answers with two numbers")
+            };
+            sum += u64::try_from(deleted).unwrap_or(0);
+            has_more |= more != 0;
         }
+        Ok((sum, has_more))
     }
 
-    /// Counts the keys of all shards, those that have expired and are still to be removed included.
-    pub async fn count_keys(&self, deadline: Instant) -> Result<u64, RequestError> {
+    /// Counts the keys of a database, those that have expired and are still to be removed included.
+    pub async fn count_keys(&self, db: Database, deadline: Instant) -> Result<u64, RequestError> {
+        self.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(&DBSIZE)?;
-        let counts = shards.into_iter().map(|it| self.run_on_shard(it, &DBSIZE, Vec::new(), deadline));
+        let counts =
+            shards.into_iter().map(|it| self.run_on_shard(it, vec![keyless_call(&DBSIZE, db, Vec::new())], deadline));
         let counts = try_join_all(counts).await?;
         let count = |output: &RedisReply| {
             let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
             u64::try_from(*count).unwrap_or(0)
         };
-        Ok(counts.iter().map(count).sum())
+        Ok(counts.iter().flatten().map(count).sum())
     }
 
-    pub async fn random_key(&self, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
+    pub async fn random_key(&self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
+        self.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let mut shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(&RANDOMKEY)?;
@@ -250,28 +263,30 @@ impl Node {
             let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
             let args = vec![number.cast_signed().to_string().into()];
             let shard = shards.swap_remove(at);
-            if let RedisReply::Bytes(key) = self.run_on_shard(shard, &RANDOMKEY, args, deadline).await? {
+            let calls = vec![keyless_call(&RANDOMKEY, db, args)];
+            if let Some(RedisReply::Bytes(key)) = self.run_on_shard(shard, calls, deadline).await?.pop() {
                 return Ok(Some(key));
             }
         }
         Ok(None)
     }
 
-    /// Runs a keyless operation on one shard. It does not check permissions.
+    /// Runs keyless calls atomically on one shard. It does not check permissions.
     async fn run_on_shard(
         &self,
         shard: ShardId,
-        operation: &commands::CommandSpec,
-        args: Vec<Bytes>,
+        calls: Vec<RedisCall>,
         deadline: Instant,
-    ) -> Result<RedisReply, RequestError> {
-        let (operation, _) = commands::CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let calls = [RedisCall { operation, args }];
+    ) -> Result<Vec<RedisReply>, RequestError> {
         let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
         let request = KeylessWriteRequest { shard, request };
         let response =
             Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await?;
-        let answered = response.body.into_call_replies().and_then(|mut outputs| outputs.pop());
-        Ok(answered.expect("one call has one answer"))
+        Ok(response.body.into_call_replies().expect("it has no conditions"))
     }
+}
+
+fn keyless_call(operation: &commands::CommandSpec, db: Database, args: Vec<Bytes>) -> RedisCall {
+    let (operation, _) = commands::CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
+    RedisCall { operation, db, args }
 }

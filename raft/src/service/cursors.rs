@@ -11,7 +11,7 @@
 //!
 //! ```text
 //!   request   version u8 = 1 | cursor u64
-//!   answer    option key bytes16
+//!   answer    option key
 //! ```
 
 use std::collections::BTreeMap;
@@ -21,8 +21,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use steadfast_codec::types::{GroupId, ShardId};
-use steadfast_codec::{ByteSink, CustomFieldCodec, Decode, Encode, OptionalValueCodec, U16PrefixedBytesCodec, limits};
+use steadfast_codec::types::{Database, GroupId, ShardId};
+use steadfast_codec::{ByteSink, CustomFieldCodec, Decode, Encode, KeyNameCodec, OptionalValueCodec, limits};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -87,11 +87,12 @@ impl Node {
     /// Returns about `count` keys with `prefix`, and the next cursor. 0 is both the start and the end.
     pub async fn scan(
         &self,
+        db: Database,
         cursor: u64,
         prefix: &[u8],
         count: usize,
     ) -> Result<(Vec<ListedKey>, u64), ScanCursorError> {
-        let mut walk = self.iterate_keys(prefix).await?;
+        let mut walk = self.iterate_keys(db, prefix).await?;
         let mut covered = BytesMut::new();
         self.cluster_id().unwrap_or_default().put(&mut covered);
         covered.put_list16(walk.shards.iter());
@@ -145,7 +146,7 @@ impl Node {
             .collect();
         while let Some(response) = responses.next().await {
             if let Ok(Ok(mut response)) = response
-                && let Ok(Some(key)) = OptionalValueCodec(U16PrefixedBytesCodec).get(&mut response)
+                && let Ok(Some(key)) = OptionalValueCodec(KeyNameCodec).get(&mut response)
             {
                 return Some(key);
             }
@@ -173,7 +174,7 @@ impl ScanCursors {
     pub(crate) fn handle_cursor_lookup(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let cursor = u64::from_versioned(body, VERSION, "a request for a cursor")?;
         let mut response = BytesMut::new();
-        OptionalValueCodec(U16PrefixedBytesCodec).put(&self.lock_cache().redeem(cursor), &mut response);
+        OptionalValueCodec(KeyNameCodec).put(&self.lock_cache().redeem(cursor), &mut response);
         Ok(response.freeze())
     }
 

@@ -4,8 +4,9 @@ use std::borrow::BorrowMut;
 
 use rand::RngExt as _;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ReleaseVersion, ShardId};
-use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, ShardId};
+use steadfast_state::commands;
+use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Predicate, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::failure::FailureKind;
@@ -28,6 +29,9 @@ impl Node {
         deadline: Instant,
     ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
         self.authorize(|rights| rights.check_access(&CommandPermission::GET, [key.as_bytes()]))?;
+        if key.is_extended() {
+            Box::pin(self.check_extended_keys_supported(deadline)).await?;
+        }
         self.inner
             .router
             .route_and_serve_with_retries(&ReadRequest { query: key, consistency }, self.forwarding, deadline)
@@ -48,6 +52,10 @@ impl Node {
         let request: &mut WriteRequest = request.borrow_mut();
         if request.batch_options().is_some() {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.check_calls_supported(request.calls())?;
+        }
+        if request.has_extended_key() {
+            Box::pin(self.check_extended_keys_supported(deadline)).await?;
         }
         let script_rights = self.authorize(|rights| {
             rights.check_request(request)?;
@@ -86,6 +94,37 @@ impl Node {
     /// Returns the release that all nodes run, as far as this one knows.
     pub(super) fn cluster_release(&self) -> ReleaseVersion {
         self.inner.ctx.routing_table().cluster_map().release()
+    }
+
+    /// Refuses empty keys, long keys and databases other than 0 until all nodes know them (decision 7).
+    pub async fn check_extended_keys_supported(&self, deadline: Instant) -> Result<(), RequestError> {
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        if self.cluster_release() < ReleaseVersion::V0_3 {
+            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_db_supported(&self, db: Database, deadline: Instant) -> Result<(), RequestError> {
+        if db == Database::ZERO { Ok(()) } else { self.check_extended_keys_supported(deadline).await }
+    }
+
+    /// Checks calls again that may have been validated before a new cluster had recorded its release.
+    pub(super) fn check_calls_supported<'a>(
+        &self,
+        mut calls: impl Iterator<Item = &'a RedisCall>,
+    ) -> Result<(), RequestError> {
+        let release = self.cluster_release();
+        if release < ReleaseVersion::LATEST && calls.any(|call| commands::validate_call(call, release).is_err()) {
+            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+        }
+        Ok(())
+    }
+
+    /// Returns the databases that may have keys.
+    pub fn databases(&self) -> impl Iterator<Item = Database> + use<> {
+        let has_all = ReleaseVersion::V0_3 <= self.cluster_release();
+        Database::all().filter(move |db| has_all || *db == Database::ZERO)
     }
 
     /// Reports what scripts were denied, publishes their messages, and removes those from their replies.

@@ -70,6 +70,7 @@ impl Node {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<ShardScanPage>, RequestError> {
+        self.check_db_supported(scan.db, deadline).await?;
         let request = ShardKeyScanRequest { shard, scan, consistency };
         Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await
     }

@@ -7,7 +7,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{Database, ShardId};
+use steadfast_state::keyspace::usage::KeyTotals;
 use tokio::time::sleep;
 
 use super::Node;
@@ -157,9 +158,9 @@ impl Node {
         sums
     }
 
-    /// Returns how many keys here have a deadline, whoever leads their shards.
-    pub fn keys_with_ttl_count(&self) -> u64 {
-        self.inner.replicas.all().iter().map(|shard| shard.read_applied_state().state.expiring_key_count()).sum()
+    /// Returns the totals of a database's keys here, whoever leads their shards.
+    pub fn local_db_totals(&self, db: Database) -> KeyTotals {
+        self.local_data_shards().iter().map(|shard| shard.read_applied_state().state.keyspace().db_totals(db)).sum()
     }
 
     pub(crate) fn local_data_shards(&self) -> Vec<Shard> {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{Database, ShardId};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,6 +18,7 @@ use crate::service::Node;
 #[derive(Clone, Debug)]
 pub struct ClusterKeyIterator {
     node: Node,
+    db: Database,
     /// The shards that it covers, ascending.
     pub(crate) shards: Vec<ShardId>,
     /// The parts of its prefix that the caller may list, ascending and disjoint.
@@ -31,7 +32,7 @@ pub struct ClusterKeyIterator {
 
 impl Node {
     /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
-    pub async fn iterate_keys(&self, prefix: &[u8]) -> Result<ClusterKeyIterator, RequestError> {
+    pub async fn iterate_keys(&self, db: Database, prefix: &[u8]) -> Result<ClusterKeyIterator, RequestError> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, prefix)?;
         if self.forwarding != ForwardingMode::Proxy {
             self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
@@ -40,6 +41,7 @@ impl Node {
             // A shard whose leader moves away during a page is still read.
             node: self.with_forwarding(ForwardingMode::Proxy),
             shards: self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?,
+            db,
             prefixes,
             shard_index: 0,
             prefix_index: 0,
@@ -90,6 +92,7 @@ impl ClusterKeyIterator {
             // One key more, to resume at: clients often delete the keys that they were given.
             let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
             let scan = KeyScanRangeAndLimits {
+                db: self.db,
                 from: self.from.clone(),
                 prefix: prefix.clone(),
                 keys_max: u32::try_from(asked).expect("a page is small"),

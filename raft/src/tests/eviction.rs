@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{Key, NodeId, ShardId, TtlMs, Value};
+use steadfast_codec::types::{Database, Key, NodeId, ShardId, TtlMs, Value};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
@@ -118,7 +118,8 @@ fn slowly_growing_list_does_not_evict_the_whole_cache() {
         let most = usize::try_from(BYTES_MAX / 2).expect("a small number") / VALUE_BYTES;
         let ask = async |name: &str, words: Vec<Bytes>| {
             let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-            let mut calls = vec![host.node.validate_call(operation, words).expect("the words are right")];
+            let mut calls =
+                vec![host.node.validate_call(Database::ZERO, operation, words).expect("the words are right")];
             let deadline = Instant::now() + PATIENCE;
             host.node.run_calls(&mut calls, ReadConsistency::default(), deadline).await
         };

@@ -3,9 +3,10 @@
 use super::*;
 use crate::service::watch::tail::{ChangedKeys, SILENCE_MAX};
 use crate::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
+use steadfast_codec::types::Database;
 
 async fn open_watch(host: &SimHost, after: Option<&str>) -> PrefixWatch {
-    host.node.watch("w/".into(), after, Instant::now() + PATIENCE).await.expect("it opens")
+    host.node.watch(Database::ZERO, "w/".into(), after, Instant::now() + PATIENCE).await.expect("it opens")
 }
 
 /// Returns how [`drain_watch`] shows the write.
@@ -162,7 +163,7 @@ fn watch_refuses_a_position_from_the_future() {
         bootstrap_one_shard(&hosts).await;
         write_key(&hosts[0], "w/a").await;
         open_watch(&hosts[0], Some(&positions[0])).await;
-        let ahead = hosts[0].node.watch("".into(), Some(&positions[4]), Instant::now() + PATIENCE);
+        let ahead = hosts[0].node.watch(Database::ZERO, "".into(), Some(&positions[4]), Instant::now() + PATIENCE);
         assert_eq!(ahead.await.err(), Some(OpenWatchError::BadPosition));
     });
 }

@@ -1,5 +1,6 @@
 //! A heavy day: many deadlines, flushes beside writers, and one full hash tag.
 
+use steadfast_codec::types::Database;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 
@@ -11,7 +12,7 @@ use crate::service::watch::WatchEventOrGap;
 /// The arguments are separated by spaces.
 async fn run_command(host: &SimHost, command: &str) -> RedisReply {
     let mut words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
-    let call = host.node.parse_call(&words.next().unwrap(), words.collect()).unwrap();
+    let call = host.node.parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
     let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);
     let response = host.node.run_calls(&mut calls, ReadConsistency::default(), deadline).await.unwrap();
     response.body[0].clone()
@@ -58,11 +59,11 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
             run_command(&host, &format!("MSET{}", mset_args("page:", half, "old"))).await;
         }
         let deadline = Instant::now() + PATIENCE;
-        let mut watch = host.node.watch("page:".into(), None, deadline).await.unwrap();
+        let mut watch = host.node.watch(Database::ZERO, "page:".into(), None, deadline).await.unwrap();
         let shard = host.node.inner.replicas.get(ShardId(1)).unwrap();
         let index = || shard.watch_progress().borrow().position.unwrap().index;
         let before = index();
-        let done = host.node.delete_prefix(&Bytes::new(), deadline).await.unwrap();
+        let done = host.node.delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
         assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next().await;
@@ -80,7 +81,7 @@ fn partly_applied_flush_is_not_reported_as_not_applied() {
         for host in hosts.split_off(3) {
             host.crash().await;
         }
-        let flushed = hosts[0].node.delete_prefix(&Bytes::new(), Instant::now() + PATIENCE).await;
+        let flushed = hosts[0].node.delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await;
         assert!(matches!(flushed, Err(DeletePrefixError::Interrupted(_))), "{flushed:?}");
     });
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::types::Database;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::MetaCommand;
@@ -32,7 +33,8 @@ async fn set_namespace(host: &SimHost, namespace: NamespaceConfig) {
 async fn run_growing_script(host: &SimHost, key: &'static str) -> String {
     let text = "redis.call('SET', KEYS[1], 'v') redis.call('SET', KEYS[1], string.rep('x', 20000))";
     let (operation, _) = CommandSpec::by_name(b"EVAL").unwrap();
-    let mut calls = vec![host.node.validate_call(operation, vec![text.into(), "1".into(), key.into()]).unwrap()];
+    let mut calls =
+        vec![host.node.validate_call(Database::ZERO, operation, vec![text.into(), "1".into(), key.into()]).unwrap()];
     format!("{:?}", host.node.run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await)
 }
 

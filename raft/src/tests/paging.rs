@@ -1,6 +1,7 @@
 //! Scans, listings and views: reads that take many requests, at nodes that change in between.
 
 use std::collections::BTreeSet;
+use steadfast_codec::types::Database;
 
 use futures_util::future::join_all;
 
@@ -35,12 +36,12 @@ async fn put_keys(host: &SimHost, prefix: &str, count: usize) -> BTreeSet<Bytes>
 }
 
 async fn run_command(host: &SimHost, name: &str, words: impl IntoIterator<Item = Bytes>) {
-    let call = host.node.parse_call(name.as_bytes(), words.into_iter().collect()).expect("it is valid");
+    let call = host.node.parse_call(Database::ZERO, name.as_bytes(), words.into_iter().collect()).expect("it is valid");
     host.node.run_calls(&mut vec![call], ReadConsistency::Linearizable, test_deadline()).await.expect("it serves");
 }
 
 async fn scan_page(node: &Node, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), ScanCursorError> {
-    let (keys, next) = node.scan(cursor, b"", count).await?;
+    let (keys, next) = node.scan(Database::ZERO, cursor, b"", count).await?;
     Ok((keys.into_iter().map(|listed| listed.key).collect(), next))
 }
 
@@ -146,7 +147,14 @@ fn listing_fills_its_page_from_a_single_shard() {
         let mut from = Bytes::new();
         for expected in Vec::from_iter(all).chunks(100) {
             let (prefix, bytes_max) = (Bytes::new(), 1 << 20);
-            let scan = KeyScanRangeAndLimits { from, prefix, keys_max: 100, bytes_max, with_values: false };
+            let scan = KeyScanRangeAndLimits {
+                db: Database::ZERO,
+                from,
+                prefix,
+                keys_max: 100,
+                bytes_max,
+                with_values: false,
+            };
             let page = hosts[0].node.list_keys(scan, ReadConsistency::Linearizable, &[], test_deadline()).await;
             let keys: Vec<_> = page.unwrap().keys.into_iter().map(|listed| listed.key).collect();
             assert_eq!(keys, expected);

@@ -1,11 +1,12 @@
 //! The script cache across nodes.
 
 use super::*;
+use steadfast_codec::types::Database;
 
 /// Returns the text that an `EVALSHA` runs there, if the node finds it.
 async fn evalsha_text(host: &SimHost, hash: &Bytes) -> Option<Bytes> {
     host.node.fetch_scripts(std::slice::from_ref(hash)).await;
-    let call = host.node.parse_call(b"EVALSHA", vec![hash.clone(), "0".into()]).expect("it is valid");
+    let call = host.node.parse_call(Database::ZERO, b"EVALSHA", vec![hash.clone(), "0".into()]).expect("it is valid");
     call.as_script().filter(|script| !script.is_hash).map(|script| script.text.clone())
 }
 
@@ -15,7 +16,7 @@ fn scripts_outlive_the_node_that_got_them_until_any_node_flushes() {
         bootstrap_one_shard(&hosts).await;
         let texts = ["return 1", "return 2"].map(Bytes::from);
         let hashes = texts.each_ref().map(|text| Bytes::from(steadfast_lua::sha1_hex(text)));
-        hosts[0].node.parse_call(b"EVAL", vec![texts[0].clone(), "0".into()]).expect("it is valid");
+        hosts[0].node.parse_call(Database::ZERO, b"EVAL", vec![texts[0].clone(), "0".into()]).expect("it is valid");
         assert_eq!(hosts[0].node.load_script(&texts[1]).await.as_ref(), Ok(&hashes[1]));
         let restarted = hosts.remove(0).crash_and_restart(&fabric, 0).await;
         restarted.wait_until_ready().await;

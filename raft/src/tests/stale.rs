@@ -3,7 +3,7 @@
 use std::sync::MutexGuard;
 
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::Revision;
+use steadfast_codec::types::{Database, Revision};
 
 use super::reads::{LEASE, cut_both_ways, test_key, with_lease_cluster};
 use super::*;
@@ -139,6 +139,7 @@ fn partitioned_replica_knows_its_staleness_without_earlier_stale_reads() {
             machine.read(stale_consistency(Some(20_000)), PATIENCE).await.expect_err("it is older than that");
             let list = async |consistency| {
                 let scan = KeyScanRangeAndLimits {
+                    db: Database::ZERO,
                     from: Bytes::new(),
                     prefix: Bytes::new(),
                     keys_max: 9,

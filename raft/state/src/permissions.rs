@@ -1,9 +1,10 @@
 //! What a user's rights allow.
 //!
 //! Each command declares a [`CommandPermission`]. It is allowed on a key if one grant of the user has both the command
-//! and a prefix of the key: two roles together allow what each does, and nothing more.
+//! and a prefix of the key: two roles together allow what each does, and nothing more. Prefixes apply in
+//! every database, as in Redis.
 
-use super::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX};
+use super::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX};
 use crate::entry::access::{RolePermissions, UserRights};
 use crate::failure::{Failure, FailureKind};
 
@@ -211,9 +212,13 @@ impl UserRights {
 
     /// Whether a subscriber may get a message. A keyspace notification names a key, which it must be allowed to watch.
     pub fn may_receive(&self, channel: &[u8], payload: &[u8]) -> bool {
-        match channel.strip_prefix(KEYSPACE_PREFIX) {
+        let after_db = |prefix| {
+            let rest = channel.strip_prefix(prefix)?;
+            rest[rest.iter().take_while(|byte| byte.is_ascii_digit()).count()..].strip_prefix(DB_SUFFIX)
+        };
+        match after_db(KEYSPACE_PREFIX) {
             Some(key) => self.has_prefix_for(RequiredAccess::Watch, key),
-            None if channel.starts_with(KEYEVENT_PREFIX) => self.has_prefix_for(RequiredAccess::Watch, payload),
+            None if after_db(KEYEVENT_PREFIX).is_some() => self.has_prefix_for(RequiredAccess::Watch, payload),
             None => self.has_prefix_for(RequiredAccess::Channel, channel),
         }
     }

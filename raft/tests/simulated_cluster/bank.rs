@@ -126,7 +126,7 @@ impl BankClient {
         let text = "local count = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], count) return count";
         let (operation, _) = CommandSpec::by_name(b"EVAL").expect("it is listed");
         let args = vec![text.into(), "1".into(), Bytes::copy_from_slice(bank_key("count").as_bytes())];
-        WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], BatchExecutionContext::default())
+        WriteRequest::batch(Vec::new(), [RedisCall::new(operation, args)], BatchExecutionContext::default())
     }
 
     async fn send_and_record(&self, process: SimProcess, command: WriteRequest, counts: bool, timeout: Duration) {

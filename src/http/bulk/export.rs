@@ -24,7 +24,7 @@ use steadfast_cli::api::header;
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::ClusterId;
+use steadfast_codec::types::{ClusterId, Database};
 use steadfast_raft::node::api::{
     KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, ResponseHeader,
 };
@@ -179,6 +179,7 @@ impl ExportStream {
         let size = capacity.responses.reserve_page();
         let bytes_max = usize::try_from(size.bytes()).unwrap_or(usize::MAX);
         let scan = KeyScanRangeAndLimits {
+            db: Database::ZERO,
             from: self.params.from.clone(),
             prefix: self.params.prefix.clone(),
             keys_max: u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number"),

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use steadfast_cli::api::bulk::Line;
-use steadfast_codec::types::{Key, Revision, Slot};
+use steadfast_codec::types::{Database, Key, Revision, Slot};
 use steadfast_raft::node::api::{
     CollectionItemPage, ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType,
 };
@@ -115,7 +115,7 @@ impl CollectionExport {
         seen: &ResponseHeader,
         deadline: Instant,
     ) -> Result<CollectionExportStep, CollectionViewError> {
-        let key = Key::try_from(self.listed.key.clone()).expect("it is stored");
+        let key = Key::new(Database::ZERO, self.listed.key.clone()).expect("it is stored");
         match node.open_collection_view(key, seen, deadline).await {
             Ok(Some(view)) => {
                 let ttl_ms = view.expires_in().map(|ttl| ttl.0);
@@ -145,7 +145,7 @@ impl CollectionExport {
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
         let ListedKey { key, kind: listed_kind, .. } = &self.listed;
         let words = vec![key.clone(), cursor.cursor.to_string().into(), ITEMS_PER_CALL.into()];
-        let call = node.parse_call(b"ITEMS", words).expect("these words are its own");
+        let call = node.parse_call(Database::ZERO, b"ITEMS", words).expect("these words are its own");
         let response = node.run_calls(&mut vec![call], consistency, deadline).await?;
         let output = response.body.into_iter().next();
         let Some(RedisReply::List(parts)) = output else { return Ok((None, CollectionExportStep::Reread)) };

@@ -7,6 +7,7 @@ use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
+use steadfast_codec::types::Database;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap};
@@ -39,7 +40,7 @@ pub(in crate::http) async fn handle_watch(
     // A stream that failed to open has ended with an empty position.
     let after = resume_position(&query, &head.headers).filter(|after| !after.is_empty());
     let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
-    let watch = app.node.watch(prefix, after.as_deref(), deadline).await;
+    let watch = app.node.watch(Database::ZERO, prefix, after.as_deref(), deadline).await;
     let watch = watch.map_err(|error| watch_error_to_problem(error, &app.node))?;
     let watcher = WatchEventProducer { watch, framing: stream.framing };
     Ok(stream.respond(watcher.render(None), watcher))

@@ -9,6 +9,7 @@ use serde_json::Value;
 use steadfast_cli::api::command::Word;
 use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
+use steadfast_codec::types::Database;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::CommandSpec;
@@ -81,7 +82,7 @@ pub(super) async fn authorize_and_parse_call(
     if is_evalsha(&words[0]) {
         Box::pin(node.fetch_scripts(rest.get(..1).unwrap_or_default())).await;
     }
-    node.parse_call(&words[0], rest).map_err(|why| bad_command_error(why.to_string()))
+    node.parse_call(Database::ZERO, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }
 
 /// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.

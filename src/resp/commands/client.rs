@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer};
+use steadfast_state::commands::args::{SYNTAX_ERROR, parse_db, parse_integer, subcommand_arity_error};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
@@ -59,6 +59,14 @@ pub(super) fn reset_connection(
     let login_deadline = new.login_deadline.map(|it| session.login_deadline.unwrap_or(it));
     *session = RedisSession { login_deadline, ..new };
     Ok(RedisReply::Status("RESET".into()))
+}
+
+pub(super) fn select(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    // It succeeds during an upgrade too, and later commands fail: a client that ignored an error here would go on in
+    // database 0.
+    it.session.db = parse_db(&it.args[0])?;
+    it.session.client.lock_details().db = it.session.db;
+    Ok(RedisReply::Done)
 }
 
 pub(super) fn handle_readonly_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
+use steadfast_codec::types::Database;
 use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, truncate_for_error};
 use steadfast_state::commands::glob::glob_matches;
@@ -99,7 +100,7 @@ fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> RedisReply {
         ("appendonly", "yes".to_owned()),
         ("bind", String::new()),
         ("cluster-enabled", if port.cluster.is_some() { "yes" } else { "no" }.to_owned()),
-        ("databases", "1".to_owned()),
+        ("databases", Database::COUNT.to_string()),
         ("latency-monitor-threshold", set.latency_threshold_ms.to_string()),
         ("maxclients", port.connections.connections_max.to_string()),
         ("maxmemory", port.node.memory_bytes_max().unwrap_or(0).to_string()),

@@ -5,9 +5,10 @@ use std::fmt::Write;
 use bytes::Bytes;
 use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
-use steadfast_codec::types::SlotMapEpoch;
+use steadfast_codec::types::{Database, SlotMapEpoch};
 use steadfast_raft::service::pubsub::SubscriptionKind;
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::keyspace::usage::KeyTotals;
 
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::report_reply;
@@ -160,10 +161,11 @@ fn write_cpu_section(_port: &RedisPortState, lines: &mut InfoSectionText) {
 }
 
 fn write_keyspace_section(port: &RedisPortState, lines: &mut InfoSectionText) {
-    let keys: u64 = port.node.status().shards.iter().map(|shard| shard.keys).sum();
-    if 0 < keys {
-        let expires = port.node.keys_with_ttl_count();
-        lines.add("db0", format_args!("keys={keys},expires={expires},avg_ttl=0"));
+    for db in Database::all() {
+        let KeyTotals { keys, expiring_keys, .. } = port.node.local_db_totals(db);
+        if 0 < keys {
+            lines.add(&format!("db{db}"), format_args!("keys={keys},expires={expiring_keys},avg_ttl=0"));
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::Slot;
+use steadfast_codec::types::{Database, Slot};
 use steadfast_raft::node::api::ListedKey;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::cursors::ScanCursorError;
@@ -21,26 +21,27 @@ const KEYS_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
-    let keys = port.node.count_keys(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    let keys = port.node.count_keys(it.session.db, Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
     keys.map(count_reply).map_err(|error| port.request_error_to_redis_error(&error, None, false))
 }
 
 pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
-    let key = port.node.random_key(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    let key = port.node.random_key(it.session.db, Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
     Ok(key
         .map_err(|error| port.request_error_to_redis_error(&error, None, false))?
         .map_or(RedisReply::Nil, RedisReply::Bytes))
 }
 
-pub(super) async fn flush_all_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+/// Empties one database, or else all.
+pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let is_mode = |arg: &Bytes| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC");
     if 1 < it.args.len() || !it.args.iter().all(is_mode) {
         return Err(SYNTAX_ERROR);
     }
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     // After any error, some keys may already be deleted.
-    let why = match it.session.port.node.delete_prefix(&Bytes::new(), deadline).await {
+    let why = match it.session.port.node.delete_prefix(db, &Bytes::new(), deadline).await {
         Ok(done) if done.complete => return Ok(RedisReply::Done),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
         Err(error) => error.to_string(),
@@ -67,7 +68,8 @@ pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult 
         return Err(SYNTAX_ERROR);
     }
     // The pattern's literal prefix bounds the search.
-    let (keys, next) = match node.scan(args::parse_cursor(cursor)?, literal_prefix(pattern), count).await {
+    let (keys, next) = match node.scan(it.session.db, args::parse_cursor(cursor)?, literal_prefix(pattern), count).await
+    {
         Ok(page) => page,
         Err(ScanCursorError::ReadFailed(error)) => return Err(request_error_reply(&error)),
         Err(error @ ScanCursorError::BadCursor) => {
@@ -84,7 +86,7 @@ pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult 
 pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (node, pattern) = (&it.session.login.node, &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
-    let walked = for_each_key(node, literal_prefix(pattern), |key| {
+    let walked = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
         if glob_matches(pattern, key) {
             bytes += key.len();
             keys.push(Bytes::copy_from_slice(key));
@@ -94,18 +96,18 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
     if walked.await? { Ok(sorted_keys_reply(keys)) } else { Err("too many keys match; use SCAN".into()) }
 }
 
-pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> RespHandlerResult {
+pub(super) async fn count_in_slot(node: &Node, db: Database, slot: Slot) -> RespHandlerResult {
     let mut found = 0_u64;
-    let walked = for_each_key(node, b"", |key| {
+    let walked = for_each_key(node, db, b"", |key| {
         found += u64::from(Slot::for_key_bytes(key) == slot);
         true
     });
     walked.await.map(|_| count_reply(found))
 }
 
-pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> RespHandlerResult {
+pub(super) async fn keys_in_slot(node: &Node, db: Database, slot: Slot, keys_max: usize) -> RespHandlerResult {
     let mut keys = Vec::new();
-    let walked = for_each_key(node, b"", |key| {
+    let walked = for_each_key(node, db, b"", |key| {
         if keys.len() < keys_max && Slot::for_key_bytes(key) == slot {
             keys.push(Bytes::copy_from_slice(key));
         }
@@ -115,8 +117,13 @@ pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> Re
 }
 
 /// Calls `see` with each key that has `prefix`, while it returns true. Returns whether it saw all.
-async fn for_each_key(node: &Node, prefix: &[u8], mut see: impl FnMut(&[u8]) -> bool) -> Result<bool, Failure> {
-    let mut walk = node.iterate_keys(prefix).await.map_err(|error| request_error_reply(&error))?;
+async fn for_each_key(
+    node: &Node,
+    db: Database,
+    prefix: &[u8],
+    mut see: impl FnMut(&[u8]) -> bool,
+) -> Result<bool, Failure> {
+    let mut walk = node.iterate_keys(db, prefix).await.map_err(|error| request_error_reply(&error))?;
     while walk.position().is_some() {
         let page = walk.next_keys(limits::PAGE_KEYS_MAX).await.map_err(|error| request_error_reply(&error))?;
         if !page.iter().all(|listed| see(&listed.key)) {

@@ -8,7 +8,6 @@
 use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::commands::KeySpec;
-use steadfast_state::commands::args::check_db_index;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};
 
@@ -76,10 +75,10 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("EXEC", 0..=0, TRANSACTION, &[ImmediateInMulti, RunsTransaction], Async(|it| Box::pin(transaction::handle_exec(it))))
         .with_reply_size_bound(|session| session.transaction.reply_bytes_max())
         .doc("", "Executes a transaction, unless a watched key has changed."),
-    declare_command("FLUSHALL", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHALL")], Async(|it| Box::pin(keyspace::flush_all_keys(it))))
-        .doc("[ASYNC|SYNC]", "Deletes all keys."),
-    declare_command("FLUSHDB", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHDB")], Async(|it| Box::pin(keyspace::flush_all_keys(it))))
-        .doc("[ASYNC|SYNC]", "Deletes all keys."),
+    declare_command("FLUSHALL", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHALL")], Async(|it| Box::pin(keyspace::flush(None, it))))
+        .doc("[ASYNC|SYNC]", "Deletes the keys of all databases."),
+    declare_command("FLUSHDB", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHDB")], Async(|it| Box::pin(keyspace::flush(Some(it.session.db), it))))
+        .doc("[ASYNC|SYNC]", "Deletes the keys of the selected database."),
     declare_command("FUNCTION", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(function::SUBCOMMANDS)
         .doc("DELETE|DUMP|FLUSH|KILL|LIST|LOAD|RESTORE|STATS [...]", "Loads, lists and deletes function libraries, cluster-wide."),
@@ -125,8 +124,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("SCRIPT", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(script::SUBCOMMANDS)
         .doc("EXISTS|FLUSH|HELP|KILL|LOAD [...]", "Manages the script cache for EVALSHA, on all nodes."),
-    declare_command("SELECT", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(|it| check_db_index(&it.args[0]).map(|()| RedisReply::Done)))
-        .doc("0", "Does nothing: there is one database."),
+    declare_command("SELECT", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(client::select))
+        .doc("db", "Selects one of the databases 0 to 15 for the connection."),
     declare_command("SLOWLOG", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::SLOWLOG)
         .doc("GET|LEN|RESET [count]", "Returns recent slow commands."),

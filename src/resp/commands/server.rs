@@ -70,11 +70,11 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
             }
         },
         (b"KEYSLOT", [key]) => RedisReply::Integer(Slot::for_key_bytes(key).number().into()),
-        (b"COUNTKEYSINSLOT", [slot]) => keyspace::count_in_slot(node, parse_slot(slot)?).await?,
+        (b"COUNTKEYSINSLOT", [slot]) => keyspace::count_in_slot(node, it.session.db, parse_slot(slot)?).await?,
         (b"GETKEYSINSLOT", [slot, count]) => {
             let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());
             let count = count.ok_or("Invalid number of keys")?;
-            keyspace::keys_in_slot(node, parse_slot(slot)?, count).await?
+            keyspace::keys_in_slot(node, it.session.db, parse_slot(slot)?, count).await?
         }
         (other, _) => return Err(unknown_or_wrong_arity(other)),
     })

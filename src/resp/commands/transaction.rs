@@ -10,7 +10,7 @@ pub(super) async fn watch(
     if session.transaction.is_open() {
         return Err("WATCH inside MULTI is not allowed".into());
     }
-    session.transaction.watch(&session.port, args).await.map(|()| RedisReply::Done)
+    session.transaction.watch(&session.port, session.db, args).await.map(|()| RedisReply::Done)
 }
 
 pub(super) fn unwatch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -59,7 +59,9 @@ impl ShardEventHistory {
     pub(crate) fn append_entry_events(&self, index: u64, events: &[KeyEvent]) {
         let mut ring = self.lock_ring();
         let mut cursor = WatchEventCursor { index, offset: 0 };
-        for events in events.chunks(limits::HISTORY_CHUNK_EVENTS_MAX) {
+        // A page takes whole chunks, and must fit into a frame.
+        let has_long_keys = events.iter().any(|event| limits::KEY_BYTES_MAX < event.key.as_bytes().len());
+        for events in events.chunks(if has_long_keys { 1 } else { limits::HISTORY_CHUNK_EVENTS_MAX }) {
             let mut records = Vec::with_capacity(events.iter().map(encoded_event_bytes).sum());
             for event in events {
                 encode_event(&mut records, cursor, event);
@@ -100,7 +102,7 @@ impl ShardEventHistory {
         self.lock_ring().end
     }
 
-    /// Returns the next events of keys with this prefix. If those at `from` are gone, the page starts later.
+    /// Returns the next events of keys with this prefix, in any database. If those at `from` are gone, the page starts later.
     pub(crate) fn read_page(&self, from: WatchEventCursor, prefix: &[u8]) -> WatchEventPage {
         let ring = self.lock_ring();
         let start = from.max(ring.start);

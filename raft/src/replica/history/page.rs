@@ -2,17 +2,17 @@
 //!
 //! ```text
 //!   cursor   index u64 | offset u32
-//!   record   cursor | revision u64 | effect u8 | operation length u8 | key length u16 | operation | key
+//!   record   cursor | revision u64 | effect u8 | operation length u8 | key header | operation | name
 //!   page     start cursor | end cursor | record ...
 //! ```
 
 use bytes::{Buf, Bytes};
-use steadfast_codec::types::{Key, LogPosition, Revision};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout, limits};
+use steadfast_codec::types::{Database, Key, KeyHeader, LogPosition, Revision};
+use steadfast_codec::{ByteSource, DecodeError, Encode, layout, limits};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 
-/// Bytes of a record before its operation.
-const RECORD_HEAD_BYTES: usize = 24;
+/// Bytes of a record besides its operation and its key.
+const RECORD_HEAD_BYTES: usize = 22;
 
 /// All effects, by their number on the wire.
 pub(super) const EFFECTS: [KeyEffect; 8] = [
@@ -121,6 +121,7 @@ pub(super) struct EncodedEventRef<'a> {
     revision: Revision,
     effect: u8,
     operation: &'a [u8],
+    db: Database,
     pub(super) key: &'a [u8],
     /// The whole record.
     pub(super) bytes: &'a [u8],
@@ -129,16 +130,17 @@ pub(super) struct EncodedEventRef<'a> {
 impl<'a> EncodedEventRef<'a> {
     pub(super) fn decode_next(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
         let mut head = *input;
-        let (cursor, revision, effect, operation_bytes, key_bytes): (_, _, _, u8, u16) = head.read()?;
-        let operation_bytes = usize::from(operation_bytes);
-        let length = RECORD_HEAD_BYTES + operation_bytes + usize::from(key_bytes);
+        let (cursor, revision, effect, operation_bytes, KeyHeader { db, name_bytes }): (_, _, _, u8, _) =
+            head.read()?;
+        let (head_bytes, operation_bytes) = (input.len() - head.len(), usize::from(operation_bytes));
+        let length = head_bytes + operation_bytes + name_bytes;
         let bytes = input.split_off(..length).ok_or_else(|| DecodeError::invalid("a truncated event"))?;
-        let (operation, key) = bytes[RECORD_HEAD_BYTES..].split_at(operation_bytes);
-        Ok(Self { cursor, revision, effect, operation, key, bytes })
+        let (operation, key) = bytes[head_bytes..].split_at(operation_bytes);
+        Ok(Self { cursor, revision, effect, operation, db, key, bytes })
     }
 
     fn to_event(&self) -> Result<KeyEvent, DecodeError> {
-        let key = Key::try_from(Bytes::copy_from_slice(self.key));
+        let key = Key::new(self.db, Bytes::copy_from_slice(self.key));
         let effect = EFFECTS.get(usize::from(self.effect));
         let operation = String::from_utf8(self.operation.to_vec());
         Ok(KeyEvent {
@@ -151,7 +153,7 @@ impl<'a> EncodedEventRef<'a> {
 }
 
 pub(super) fn encoded_event_bytes(event: &KeyEvent) -> usize {
-    RECORD_HEAD_BYTES + event.operation.len() + event.key.as_bytes().len()
+    RECORD_HEAD_BYTES + event.operation.len() + event.key.encoded_len()
 }
 
 pub(super) fn encode_event(out: &mut Vec<u8>, cursor: WatchEventCursor, event: &KeyEvent) {
@@ -159,7 +161,7 @@ pub(super) fn encode_event(out: &mut Vec<u8>, cursor: WatchEventCursor, event: &
     let effect: u8 = effect.expect("all effects are listed").0;
     let operation_bytes = u8::try_from(event.operation.len()).expect("names of operations are short");
     (cursor, event.revision, effect, operation_bytes).put(out);
-    out.put_len16(event.key.as_bytes().len());
+    KeyHeader { db: event.key.db(), name_bytes: event.key.as_bytes().len() }.put(out);
     out.extend_from_slice(event.operation.as_bytes());
     out.extend_from_slice(event.key.as_bytes());
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
-use steadfast_codec::types::{Key, LogTime, Revision, SlotMapEpoch, TtlMs};
+use steadfast_codec::types::{Database, Key, LogTime, Revision, SlotMapEpoch, TtlMs};
 use steadfast_state::commands::number;
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use steadfast_state::values::collection::{Collection, KeyContent, ValueType};
@@ -25,6 +25,7 @@ const ITEM_PAGE_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyScanRangeAndLimits {
+    pub db: Database,
     /// The least key; keys are compared as bytes.
     pub from: Bytes,
     pub prefix: Bytes,
@@ -187,12 +188,10 @@ fn scan_page_unless_expiry_due(
     scan: &KeyScanRangeAndLimits,
     stamp: LogTime,
 ) -> Result<ShardScanPage, LogTime> {
-    let from = scan.from.as_ref().max(scan.prefix.as_ref());
     let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
     let mut room = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let (mut keys, mut upto, mut due) = (Vec::new(), None, None);
-    let walked = state.scan(from).take_while(|(key, _)| key.starts_with(&scan.prefix));
-    for (looked, (key, stored)) in walked.enumerate() {
+    for (looked, (key, stored)) in state.scan(scan.db, &scan.prefix, &scan.from).enumerate() {
         // There is one more at least.
         if looked == limits::SCAN_VISITS_MAX || keys.len() == keys_max || room == 0 {
             return due.map_or(Ok(to_scan_page(state, keys, upto)), Err);
@@ -266,7 +265,14 @@ mod tests {
 
     fn scan_request(from: &str, prefix: &str, keys_max: u32, bytes_max: u32) -> KeyScanRangeAndLimits {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        KeyScanRangeAndLimits { from: bytes(from), prefix: bytes(prefix), keys_max, bytes_max, with_values: true }
+        KeyScanRangeAndLimits {
+            db: Database::ZERO,
+            from: bytes(from),
+            prefix: bytes(prefix),
+            keys_max,
+            bytes_max,
+            with_values: true,
+        }
     }
 
     /// Returns the keys, and the last key covered.

@@ -277,13 +277,13 @@ async fn stale_read_reports_the_age_of_the_state_it_read() {
 /// Peers of a later release may know it, so going on would split the replicas.
 #[tokio::test(start_paused = true)]
 async fn replica_halts_at_an_entry_from_a_later_release() {
-    let made_up = RedisCall { operation: 60_000, args: vec!["k".into()] };
+    let made_up = RedisCall::new(4_000, vec!["k".into()]);
     let later = ReleaseVersion { minor: ReleaseVersion::LATEST.minor + 1, ..ReleaseVersion::LATEST };
     let batch = |calls: Vec<RedisCall>, release| {
         WriteRequest::batch(Vec::new(), calls, BatchExecutionContext { release, ..Default::default() })
     };
     for (batch, why) in [
-        (batch(vec![made_up], ReleaseVersion::FIRST), "operation 60000 is unknown"),
+        (batch(vec![made_up], ReleaseVersion::FIRST), "operation 4000 is unknown"),
         (batch(Vec::new(), later), &format!("it needs release {later}")),
     ] {
         run_simulated(async {

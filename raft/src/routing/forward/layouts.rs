@@ -1,14 +1,15 @@
 //! The layouts of the parts of forwarded requests and verdicts: headers, refusals and scans.
 //!
 //! ```text
-//!   listed   key bytes16 | content | revision u64 | option expires in ms u64
+//!   scan     from | prefix | keys max u32 | bytes max u32 | database u7 | with values u1
+//!   listed   key | content | revision u64 | option expires in ms u64
 //!   content  0 not wanted | 1 value | 2 type u8 | 0, or 1 items u32 | item ... (see [`Collection::encode_item`])
 //! ```
 
-use steadfast_codec::types::{NodeId, TtlMs};
+use steadfast_codec::types::{Database, NodeId, TtlMs};
 use steadfast_codec::{
-    ByteSink, ByteSource, ConvertingCodec, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, MILLIS64,
-    OptionalValueCodec, U16PrefixedBytesCodec, layout, limits,
+    ByteSink, ByteSource, ConvertingCodec, CustomFieldCodec, Decode, DecodeError, Encode, KeyNameCodec, LIST32,
+    MILLIS64, OptionalValueCodec, U16PrefixedBytesCodec, layout, limits,
 };
 use steadfast_state::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
 
@@ -84,14 +85,24 @@ const CONTENT_OMITTED: u8 = 0;
 const CONTENT_VALUE: u8 = 1;
 const CONTENT_COLLECTION: u8 = 2;
 
-layout!(struct KeyScanRangeAndLimits { from: U16PrefixedBytesCodec, prefix: U16PrefixedBytesCodec, keys_max, bytes_max, with_values });
-layout!(struct ShardScanPage { covered_up_to: OptionalValueCodec(U16PrefixedBytesCodec), applied, log_time, epoch, keys: LIST32 });
+layout!(struct ShardScanPage { covered_up_to: OptionalValueCodec(KeyNameCodec), applied, log_time, epoch, keys: LIST32 });
+
+impl Encode for KeyScanRangeAndLimits {
+    fn put(&self, out: &mut impl ByteSink) {
+        KeyNameCodec.put(&self.from, out);
+        KeyNameCodec.put(&self.prefix, out);
+        (self.keys_max, self.bytes_max, self.db.number() << 1 | u8::from(self.with_values)).put(out);
+    }
+}
 
 /// Also checks its limits.
 pub(in crate::routing) fn decode_scan_request(
     input: &mut impl ByteSource,
 ) -> Result<KeyScanRangeAndLimits, DecodeError> {
-    let scan: KeyScanRangeAndLimits = input.read()?;
+    let (from, prefix) = (KeyNameCodec.get(input)?, KeyNameCodec.get(input)?);
+    let (keys_max, bytes_max, flags): (_, _, u8) = input.read()?;
+    let db = Database::new(flags >> 1).ok_or(DecodeError::OutOfBounds { what: "database" })?;
+    let scan = KeyScanRangeAndLimits { db, from, prefix, keys_max, bytes_max, with_values: flags & 1 != 0 };
     let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
     if !fits(scan.keys_max, limits::PAGE_KEYS_MAX) || !fits(scan.bytes_max, limits::SCAN_PAGE_BYTES_MAX) {
         return Err(DecodeError::OutOfBounds { what: "bound of a scan" });
@@ -102,7 +113,7 @@ pub(in crate::routing) fn decode_scan_request(
 /// Strings are written as nodes of the first release write them.
 impl Encode for ListedKey {
     fn put(&self, out: &mut impl ByteSink) {
-        out.put_bytes16(&self.key);
+        KeyNameCodec.put(&self.key, out);
         match (self.kind, &self.content) {
             (_, Some(KeyContent::Value(value))) => (CONTENT_VALUE, value).put(out),
             (ValueType::String, _) => CONTENT_OMITTED.put(out),
@@ -119,7 +130,7 @@ impl Encode for ListedKey {
 
 impl Decode for ListedKey {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        let key = U16PrefixedBytesCodec.get(input)?;
+        let key = KeyNameCodec.get(input)?;
         let (kind, content) = match input.read()? {
             CONTENT_OMITTED => (ValueType::String, None),
             CONTENT_VALUE => (ValueType::String, Some(KeyContent::Value(input.read()?))),

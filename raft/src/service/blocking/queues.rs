@@ -343,7 +343,7 @@ impl KeyWaiter for BlockedKeyWatcher<'_> {
 
     /// A queue may outlive the replica here, or be older.
     fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
-        let key = Key::try_from(self.awaited.key.clone()).expect("it was checked to be a key");
+        let key = Key::new(self.awaited.probe.db, self.awaited.key.clone()).expect("it was checked to be a key");
         *registration = match self.queues.node.register_shared_key_wait(&key) {
             Ok(KeyWaitOrRedirect::Local(registration)) => Some(registration),
             Ok(KeyWaitOrRedirect::Redirect(_)) | Err(_) => None,

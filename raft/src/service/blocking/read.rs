@@ -234,7 +234,7 @@ async fn request_cache_fill_lease(
 ) -> Result<Option<i64>, RequestError> {
     let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
     let args = vec![key.clone().into_bytes(), lease.as_millis().to_string().into()];
-    let call = node.validate_call(operation, args).expect("both words were checked");
+    let call = node.validate_call(key.db(), operation, args).expect("both words were checked");
     let answered = node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline).await?;
     Ok(match answered.body.first() {
         Some(RedisReply::Integer(number)) => Some(*number),

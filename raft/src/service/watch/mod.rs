@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use futures_util::future::{select_all, try_join_all};
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, ShardId};
+use steadfast_codec::types::{ClusterId, Database, ShardId};
 use steadfast_state::keyspace::event::KeyEvent;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use tokio::sync::Semaphore;
@@ -87,6 +87,8 @@ pub struct WatchStalledError(pub ShardId);
 pub struct PrefixWatch {
     feed: Arc<ChangeFeed>,
     cluster: ClusterId,
+    /// `None`: all.
+    db: Option<Database>,
     prefix: Bytes,
     /// The node, acting for the client. `None`: the node watches for itself.
     client: Option<Node>,
@@ -116,6 +118,7 @@ impl Node {
     /// Watches the keys with this prefix, after a [position](PrefixWatch::resume_token) or from now on.
     pub async fn watch(
         &self,
+        db: Database,
         prefix: Bytes,
         after: Option<&str>,
         deadline: Instant,
@@ -126,7 +129,7 @@ impl Node {
         if let Some(after) = after {
             watch.rewind(after).ok_or(OpenWatchError::BadPosition)?;
         }
-        Ok(PrefixWatch { client: Some(self.clone()), ..watch })
+        Ok(PrefixWatch { db: Some(db), client: Some(self.clone()), ..watch })
     }
 
     fn authorize_watch(&self, prefix: &[u8]) -> Result<(), AccessDenied> {
@@ -135,7 +138,7 @@ impl Node {
 }
 
 impl PrefixWatch {
-    /// Watches these shards, of which there is at least one, from now on.
+    /// Watches all databases of these shards, of which there is at least one, from now on.
     pub(crate) async fn open(
         feed: &Arc<ChangeFeed>,
         shards: &[ShardId],
@@ -151,7 +154,7 @@ impl PrefixWatch {
         let watches = Arc::clone(&feed.watches);
         let (feed, page, next_round) = (Arc::clone(feed), WatchEventPage::default(), Instant::now());
         let (client, current) = (None, 0);
-        Ok(Self { feed, cluster, prefix, client, shards, current, page, next_round, watches })
+        Ok(Self { feed, cluster, db: None, prefix, client, shards, current, page, next_round, watches })
     }
 
     /// Moves a new watch back to a position. One from the future would skip events, and is refused.
@@ -206,7 +209,7 @@ impl PrefixWatch {
             *cursor = self.page.start;
             return Some(WatchEventOrGap::Gap(*shard));
         }
-        let event = self.page.pop();
+        let event = std::iter::from_fn(|| self.page.pop()).find(|it| self.db.is_none_or(|db| db == it.key.db()));
         *cursor = if self.page.is_empty() { self.page.end.max(*cursor) } else { self.page.start };
         event.map(|event| WatchEventOrGap::Event(*shard, event))
     }

@@ -7,6 +7,7 @@ use crate::node::api::{FoundKey, FreshnessGuarantee, ReadConsistency};
 use crate::replica::Shard;
 use crate::replica::election::campaign::knob::set_guard_enabled;
 use crate::sys::runtime::RuntimeHandlePool;
+use steadfast_codec::types::Database;
 
 mod at_replicas;
 
@@ -430,7 +431,7 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
 
     with_lease_cluster([LEASE; 3], |[a, _b, _c], _| async move {
         let run = async |name: &str, word: String| {
-            let call = a.node().parse_call(name.as_bytes(), vec!["set".into(), word.into()]);
+            let call = a.node().parse_call(Database::ZERO, name.as_bytes(), vec!["set".into(), word.into()]);
             let (mut calls, deadline) = (vec![call.expect("it is right")], Instant::now() + PATIENCE);
             let response = a.node().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
             Ok(response.body[0].clone())
@@ -446,7 +447,7 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
         // Few items, and many bytes.
         let member = Bytes::from(vec![b'm'; limits::QUICK_BYTES_MAX]);
         let large = async |name: &[u8], words: &[Bytes]| {
-            let call = a.node().parse_call(name, [&["large".into()], words].concat());
+            let call = a.node().parse_call(Database::ZERO, name, [&["large".into()], words].concat());
             let (mut calls, deadline) = (vec![call.expect("it is right")], Instant::now() + PATIENCE);
             let response = a.node().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
             Ok(response.body[0].clone())
@@ -462,7 +463,9 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
         assert_eq!(draw(long).await, Err(overloaded));
         // Of many calls those are answered that come before a long one, or before all have looked at too much.
         for (counts, answered) in [(vec![20; 100], 100), (vec![1, long, 1], 1), (vec![short / 2; 9], 2)] {
-            let call = |count| a.node().parse_call(b"SRANDMEMBER", vec!["set".into(), format!("-{count}").into()]);
+            let call = |count| {
+                a.node().parse_call(Database::ZERO, b"SRANDMEMBER", vec!["set".into(), format!("-{count}").into()])
+            };
             let mut calls = counts.into_iter().map(|count| call(count).expect("it is right")).collect();
             let response =
                 a.node().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;

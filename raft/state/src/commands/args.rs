@@ -5,15 +5,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Value};
 
 use super::CommandSpec;
 use super::number::{parse_float, parse_long_double};
+use crate::entry::call::RedisCall;
 use crate::failure::{Failure, FailureKind};
 
 #[derive(Debug)]
 pub struct RedisArgParser<'a> {
     operation: &'static CommandSpec,
+    db: Database,
     args: std::slice::Iter<'a, Bytes>,
     release: ReleaseVersion,
 }
@@ -82,8 +84,14 @@ impl ExpiryTime {
 }
 
 impl<'a> RedisArgParser<'a> {
-    pub(crate) fn new(operation: &'static CommandSpec, words: &'a [Bytes]) -> Self {
-        Self { operation, args: words.iter(), release: ReleaseVersion::FIRST }
+    pub(crate) fn new(operation: &'static CommandSpec, call: &'a RedisCall) -> Self {
+        let release = if call.db == Database::ZERO { ReleaseVersion::FIRST } else { ReleaseVersion::V0_3 };
+        Self { operation, db: call.db, args: call.args.iter(), release }
+    }
+
+    /// Returns the database of the call.
+    pub(crate) fn db(&self) -> Database {
+        self.db
     }
 
     /// Declares that `release` introduced the last option.
@@ -100,7 +108,19 @@ impl<'a> RedisArgParser<'a> {
     }
 
     pub(crate) fn next_key(&mut self) -> Result<Key, Failure> {
-        Ok(Key::try_from(self.next_bytes()?.clone())?)
+        let key = Key::new(self.db, self.next_bytes()?.clone())?;
+        if key.is_extended() {
+            self.raise_required_release(ReleaseVersion::V0_3);
+        }
+        Ok(key)
+    }
+
+    pub(crate) fn next_db(&mut self) -> Result<Database, Failure> {
+        let db = parse_db(self.next_bytes()?)?;
+        if db != Database::ZERO {
+            self.raise_required_release(ReleaseVersion::V0_3);
+        }
+        Ok(db)
     }
 
     pub(crate) fn remaining_keys(&mut self) -> Result<Vec<Key>, Failure> {
@@ -285,11 +305,13 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Failure> {
     cursor.ok_or_else(|| "invalid cursor".into())
 }
 
-/// Checks the number of a database: only 0 exists.
-pub fn check_db_index(text: &[u8]) -> Result<(), Failure> {
+/// Parses the number of a database.
+pub fn parse_db(text: &[u8]) -> Result<Database, Failure> {
     match i32::try_from(parse_integer(text).ok_or(NOT_AN_INTEGER)?) {
-        Ok(0) => Ok(()),
-        Ok(_) => Err("DB index is out of range".into()),
+        Ok(number) => {
+            let db = u8::try_from(number).ok().and_then(Database::new);
+            db.ok_or(Failure::invalid_argument("DB index is out of range"))
+        }
         Err(_) => {
             Err(Failure::invalid_argument("value is out of range, value must between -2147483648 and 2147483647"))
         }

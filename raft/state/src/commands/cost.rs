@@ -112,9 +112,10 @@ impl RedisCall {
     /// Returns its steps in an entry.
     pub(crate) fn estimated_work_steps(&self, keyspace: &Keyspace) -> u64 {
         let string = |key| {
-            keyspace.key_and_value_size(key).saturating_sub(keyspace.collection_bytes(key)) / STRING_BYTES_PER_STEP
+            keyspace.key_and_value_size(self.db, key).saturating_sub(keyspace.collection_bytes(self.db, key))
+                / STRING_BYTES_PER_STEP
         };
-        let collection = |key| keyspace.collection_bytes(key) / COLLECTION_BYTES_PER_STEP;
+        let collection = |key| keyspace.collection_bytes(self.db, key) / COLLECTION_BYTES_PER_STEP;
         let data_steps = match self.cost().work {
             CommandWorkFormula::Fixed(steps) => steps,
             CommandWorkFormula::Strings => self.keys().map(string).sum(),

@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, FailureKind};
@@ -272,6 +272,7 @@ operations![V0_2: [
     &script::FCALL_RO,
     &string::delifeq::DELIFEQ,
 ], V0_3: [
+    &key::rename::MOVE,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.
@@ -442,7 +443,7 @@ pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'stat
         let why = format!("the command has {words} words; one has at most {words_max}, so send several");
         return Err(Failure::limit_exceeded(why));
     }
-    let mut args = RedisArgParser::new(operation, &call.args);
+    let mut args = RedisArgParser::new(operation, call);
     let parsed = match operation.handler {
         CommandHandler::Read(parse) => parse(&mut args).map(drop),
         CommandHandler::Write(parse) | CommandHandler::Copy(parse) => parse(&mut args).map(drop),
@@ -504,7 +505,7 @@ fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> RedisReply {
     let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let CommandHandler::Read(parse) = operation.handler else { return Err("this command writes".into()) };
-        parse(&mut RedisArgParser::new(operation, &call.args))?(view)
+        parse(&mut RedisArgParser::new(operation, call))?(view)
     };
     run().unwrap_or_else(RedisReply::from)
 }
@@ -530,10 +531,10 @@ fn run_call(
 
 /// Returns the keys for which a call is checked against the limits of namespaces. A consumer group records what it
 /// delivers, and must be able to drain a stream that is full.
-fn quota_checked_keys(call: &RedisCall) -> Vec<&[u8]> {
+fn quota_checked_keys(call: &RedisCall) -> Vec<Key> {
     match CommandSpec::by_number(call.operation).map(|it| it.name) {
         Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
-        _ => call.keys().collect(),
+        _ => call.stored_keys().collect(),
     }
 }
 
@@ -548,7 +549,7 @@ fn write_or_undo_if_reply_too_big(
         return run_write_call(call, &mut keyspace.begin_write(changes, context));
     }
     let mut start = keyspace.savepoint(changes);
-    call.keys().for_each(|key| start.undo.save(keyspace, key));
+    call.stored_keys().for_each(|key| start.undo.save(keyspace, &key));
     let output = run_write_call(call, &mut keyspace.begin_write(changes, context));
     check_reply_size(output, context.reply_bytes_max).unwrap_or_else(|failure| {
         keyspace.roll_back_to(start, changes);
@@ -572,15 +573,23 @@ fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> RedisRe
         let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
-        parse(&mut RedisArgParser::new(operation, &call.args))?(edit.set_event_name(operation.name))
+        parse(&mut RedisArgParser::new(operation, call))?(edit.set_event_name(operation.name))
     };
     run().unwrap_or_else(RedisReply::from)
 }
 
 impl RedisCall {
+    /// Returns the names of its keys.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
         keys.select_keys(&self.args).map(|key| &key[..])
+    }
+
+    /// Returns all keys that it may change, in whichever database.
+    pub fn stored_keys(&self) -> impl Iterator<Item = Key> {
+        let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
+        let named = keys.select_keys(&self.args).filter_map(|name| Key::new(self.db, name.clone()).ok());
+        named.chain(key::rename::destination_key(self))
     }
 
     #[inline]

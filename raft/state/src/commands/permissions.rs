@@ -65,7 +65,7 @@ mod tests {
     fn allows_command(rights: &UserRights, command: &str) -> bool {
         let mut words = split_strings(command).into_iter();
         let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
-        rights.check_call(&RedisCall { operation, args: words.map(Into::into).collect() }).is_ok()
+        rights.check_call(&RedisCall::new(operation, words.map(Into::into).collect())).is_ok()
     }
 
     #[test]

@@ -26,6 +26,12 @@ impl WriteRequest {
         slot.or_else(|| self.calls().find_map(RedisCall::slot))
     }
 
+    /// Whether a condition, or a command other than a call, has a key that needs release 0.3.
+    pub fn has_extended_key(&self) -> bool {
+        let tested = self.conditions.iter().map(|condition| &condition.key);
+        tested.chain(self.all_commands().filter_map(KeyCommand::key)).any(Key::is_extended)
+    }
+
     /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
         self.calls().any(|call| call.as_script().is_some())
@@ -39,6 +45,10 @@ impl WriteRequest {
 impl KeyCommand {
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::keys))
+    }
+
+    fn stored_keys(&self) -> impl Iterator<Item = Key> {
+        self.key().cloned().into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::stored_keys))
     }
 
     fn is_write(&self) -> bool {
@@ -88,10 +98,10 @@ pub(crate) fn execute(
 
 /// Returns the keys for which commands are checked together against the limits of namespaces. Calls are checked one by
 /// one.
-fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<&[u8]> {
+fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<Key> {
     match commands {
         [KeyCommand::Delete(_)] => Vec::new(),
-        _ => commands.iter().filter_map(KeyCommand::key).map(Key::as_bytes).collect(),
+        _ => commands.iter().filter_map(KeyCommand::key).cloned().collect(),
     }
 }
 
@@ -115,7 +125,7 @@ fn run_commands(
     let mut results = SmallVec::with_capacity(commands.len());
     for (index, command) in commands.iter().enumerate() {
         if let Some(start) = start.as_mut().filter(|_| index < undoable && command.is_write()) {
-            command.keys().for_each(|key| start.undo.save(keyspace, key));
+            command.stored_keys().for_each(|key| start.undo.save(keyspace, &key));
         }
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
             Ok(KeyCommandResult::Output(output))

@@ -16,9 +16,9 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogTime, ReleaseVersion, Slot};
+use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
 
-use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_integer};
+use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_db, parse_integer};
 use super::cost::CommandCost;
 use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
 use crate::context::CommandLimitsAndSeed;
@@ -103,6 +103,7 @@ pub struct ScriptInvocation<'a> {
     /// Whether it is only the SHA-1: no node on its route had the source.
     pub is_hash: bool,
     pub is_read_only: bool,
+    pub db: Database,
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
     /// Set if this is an operation executed like a script, rather than Lua source.
@@ -115,7 +116,15 @@ impl RedisCall {
         if let CommandHandler::Nondeterministic(_) = operation.handler {
             let (text, operation) = (self.args.first()?, Some(self));
             let (keys, args) = (&[][..], &[][..]);
-            return Some(ScriptInvocation { text, is_hash: false, is_read_only: false, keys, args, operation });
+            return Some(ScriptInvocation {
+                text,
+                is_hash: false,
+                is_read_only: false,
+                db: self.db,
+                keys,
+                args,
+                operation,
+            });
         }
         let CommandHandler::Script(_) = operation.handler else { return None };
         let [text, count, rest @ ..] = &self.args[..] else { return None };
@@ -123,7 +132,7 @@ impl RedisCall {
         let (keys, args) = rest.split_at_checked(count)?;
         let is_hash = operation.name.starts_with("EVALSHA");
         let is_read_only = operation.name.ends_with("_RO");
-        Some(ScriptInvocation { text, is_hash, is_read_only, keys, args, operation: None })
+        Some(ScriptInvocation { text, is_hash, is_read_only, db: self.db, keys, args, operation: None })
     }
 
     /// Returns the slot that decides where it runs. A script without keys can run anywhere.
@@ -162,6 +171,8 @@ pub struct ScriptScratchKeyspace {
     /// The accounted size of the largest key that the last script grew.
     largest_grown_key_size: u64,
     key_scope: ScriptKeyScope,
+    /// The database of the running script. Its `SELECT` does not outlast it.
+    db: Database,
     is_read_only: bool,
     is_brief: bool,
     /// What scripts may do. `None`: everything.
@@ -248,7 +259,7 @@ impl ScriptScratchKeyspace {
         if matches!(operation.handler, CommandHandler::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
-        let call = RedisCall { operation: number, args };
+        let call = RedisCall { operation: number, db: self.db, args };
         super::validate_call(&call, self.keyspace.release()).map_err(|why| {
             let instead = "Wrong number of args calling Redis command from script";
             if why.kind() == FailureKind::WrongArity { instead.into() } else { why }
@@ -278,7 +289,7 @@ impl ScriptScratchKeyspace {
     pub fn run_nondeterministic(&mut self, call: &RedisCall) -> Result<RedisReply, Failure> {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let CommandHandler::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
-        parse(&mut RedisArgParser::new(operation, &call.args))?(self)
+        parse(&mut RedisArgParser::new(operation, call))?(self)
     }
 
     /// Runs a nested call, which must not fail.
@@ -288,7 +299,7 @@ impl ScriptScratchKeyspace {
         args: Vec<Bytes>,
     ) -> Result<RedisReply, Failure> {
         let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let output = self.execute_and_record(&RedisCall { operation, args });
+        let output = self.execute_and_record(&RedisCall { operation, db: self.db, args });
         if let RedisReply::Failed(why) = output { Err(why) } else { Ok(output) }
     }
 
@@ -335,7 +346,10 @@ impl ScriptScratchKeyspace {
             }
             (b"PING", []) => Ok(RedisReply::Status("PONG".into())),
             (b"PING" | b"ECHO", [arg]) => Ok(RedisReply::Bytes(arg.clone())),
-            (b"SELECT", [index]) if index == "0" => Ok(RedisReply::Done),
+            (b"SELECT", [index]) => {
+                self.db = parse_db(index)?;
+                Ok(RedisReply::Done)
+            }
             (b"KEYS" | b"SCAN" | b"FLUSHALL" | b"FLUSHDB", _) => Err(NOT_ALLOWED_HERE),
             (name, _) if FORBIDDEN_COMMANDS.contains(&name) => Err(NOT_ALLOWED.into()),
             _ => Err("Unknown Redis command called from script".into()),
@@ -358,9 +372,10 @@ impl ScriptScratchKeyspace {
             return Failure::limit_exceeded(why).into();
         }
         if let Some(undo) = &mut self.undo {
-            call.keys().for_each(|key| undo.save(&self.keyspace, key));
+            call.stored_keys().for_each(|key| undo.save(&self.keyspace, &key));
         }
-        let largest = |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_and_value_size(key)).max().unwrap_or(0);
+        let largest =
+            |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_and_value_size(call.db, key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.revision(), largest(&self.keyspace));
         let output = run_call(call, &mut self.keyspace, &mut AppliedKeyChanges::default(), context);
         if self.keyspace.revision() != before {
@@ -407,6 +422,7 @@ impl ScriptScratchKeyspace {
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<RedisReply, Failure> {
         (self.key_scope, self.is_read_only, self.largest_grown_key_size) = (key_scope, script.is_read_only, 0);
+        self.db = script.db;
         let (result, after) = run(script, std::mem::take(self));
         *self = after;
         result

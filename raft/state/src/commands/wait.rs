@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::types::Database;
 
 use super::CommandSpec;
 use super::args::parse_block_timeout;
@@ -29,11 +30,11 @@ pub struct BlockingKeyAndProbe {
 }
 
 impl BlockingKeyAndProbe {
-    fn new(key: &Bytes, count: &str, args: &[&[u8]]) -> Self {
+    fn new(db: Database, key: &Bytes, count: &str, args: &[&[u8]]) -> Self {
         let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        Self { key: Bytes::copy_from_slice(key), probe: RedisCall { operation, args } }
+        Self { key: Bytes::copy_from_slice(key), probe: RedisCall { operation, db, args } }
     }
 }
 
@@ -73,7 +74,7 @@ impl RedisCall {
         let longest = parse_block_timeout(timeout?).ok().filter(|longest| !longest.is_zero());
         let keys = operation.key_args(&self.args);
         let keys = keys.take(if form == BlockingArgLayout::Move { 1 } else { usize::MAX });
-        let awaited = keys.map(|key| BlockingKeyAndProbe::new(key, length, &[key])).collect();
+        let awaited = keys.map(|key| BlockingKeyAndProbe::new(self.db, key, length, &[key])).collect();
         Some(BlockingSpec { timeout: longest, keys: awaited })
     }
 
@@ -87,8 +88,8 @@ impl RedisCall {
             return None;
         }
         let awaited = keys.iter().zip(ids).map(|(key, id)| match group {
-            Some(group) => BlockingKeyAndProbe::new(key, "XUNREAD", &[key, group]),
-            None => BlockingKeyAndProbe::new(key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
+            Some(group) => BlockingKeyAndProbe::new(self.db, key, "XUNREAD", &[key, group]),
+            None => BlockingKeyAndProbe::new(self.db, key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
         });
         let timeout = (0 < timeout).then_some(Duration::from_millis(timeout));
         Some(BlockingSpec { timeout, keys: awaited.collect() })
@@ -102,7 +103,7 @@ impl RedisCall {
         let open = keys.clone().filter(|at| self.args[at + keys.len()] == "$");
         open.map(|at| {
             let BlockingKeyAndProbe { probe, .. } =
-                BlockingKeyAndProbe::new(&self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
+                BlockingKeyAndProbe::new(self.db, &self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
             (at + keys.len(), probe)
         })
         .collect()
@@ -116,11 +117,11 @@ impl RedisCall {
         {
             let one = [&self.args[at], &self.args[at + keys.len()]];
             let args = self.args[..keys.start].iter().chain(one).cloned().collect();
-            return Self { operation: self.operation, args };
+            return Self { args, ..*self };
         }
         let form =
             CommandSpec::by_number(self.operation).and_then(BlockingArgLayout::for_command).map(|(form, _)| form);
-        let (operation, args) = (self.operation, &self.args);
+        let args = &self.args;
         let args = match form {
             Some(BlockingArgLayout::Keys) => [key].into_iter().chain(args.last()).cloned().collect(),
             Some(BlockingArgLayout::Counted) => {
@@ -130,7 +131,7 @@ impl RedisCall {
             }
             Some(BlockingArgLayout::Move) | None => args.clone(),
         };
-        Self { operation, args }
+        Self { args, ..*self }
     }
 }
 
@@ -141,7 +142,7 @@ mod tests {
     fn parse_call(text: &'static str) -> RedisCall {
         let mut words = text.split(' ').map(Bytes::from);
         let (operation, _) = CommandSpec::by_name(&words.next().expect("a name")).expect("it is listed");
-        let call = RedisCall { operation, args: words.collect() };
+        let call = RedisCall::new(operation, words.collect());
         crate::commands::validate_call(&call, steadfast_codec::types::ReleaseVersion::LATEST).expect("it is right");
         call
     }
@@ -149,7 +150,7 @@ mod tests {
     #[track_caller]
     fn assert_blocks_on(text: &'static str, keys: &'static str, length: &str, ms: u64, of_b: &'static str) {
         let wait = parse_call(text).blocking_spec().expect("it waits");
-        let of = |key: &'static str| BlockingKeyAndProbe::new(&key.into(), length, &[key.as_bytes()]);
+        let of = |key: &'static str| BlockingKeyAndProbe::new(Database::ZERO, &key.into(), length, &[key.as_bytes()]);
         assert_eq!(wait.keys, keys.split(' ').map(of).collect::<Vec<_>>());
         assert_eq!(wait.timeout, (0 < ms).then_some(Duration::from_millis(ms)));
         assert_eq!(parse_call(text).restrict_to_key(&Bytes::from_static(b"b")), parse_call(of_b));

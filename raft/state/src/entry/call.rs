@@ -3,7 +3,7 @@
 //! Operations need no encoding of their own: their arguments are stored, forwarded and replayed as sent.
 //!
 //! ```text
-//!   call     operation u16 | words u16 | (length u32 | bytes) ...
+//!   call     database u4 | operation u12 | words u16 | (length u32 | bytes) ...
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
 //!            5 failed: length u32 | text | 6 status: length u32 | text
 //!            7 map: count u32 | (output | output) ...   8 pairs: the same   9 set: as a list
@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Database, Key};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, LengthPrefixedListCodec, layout,
     limits,
@@ -27,6 +27,8 @@ use steadfast_codec::{
 pub struct RedisCall {
     /// Its permanent number.
     pub operation: u16,
+    /// The database of its keys.
+    pub db: Database,
     pub args: Vec<Bytes>,
 }
 
@@ -122,7 +124,15 @@ pub const VERBATIM_PREFIX_BYTES: usize = 4;
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
+/// The bits of an operation's number. The database is above them, where releases before 0.3 have zeros.
+const OPERATION_BITS: u32 = 12;
+
 impl RedisCall {
+    /// Returns a call in database 0.
+    pub fn new(operation: u16, args: Vec<Bytes>) -> Self {
+        Self { operation, db: Database::ZERO, args }
+    }
+
     pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
@@ -131,8 +141,24 @@ impl RedisCall {
 /// The calls of a batch or of a forwarded query.
 pub const CALLS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
+impl Encode for RedisCall {
+    #[inline]
+    fn put(&self, out: &mut impl ByteSink) {
+        out.assert_encodable(|| self.operation >> OPERATION_BITS == 0, "number of an operation");
+        (u16::from(self.db.number()) << OPERATION_BITS | self.operation, &self.args).put(out);
+    }
+}
+
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
-layout!(struct RedisCall { operation, args });
+impl Decode for RedisCall {
+    #[inline]
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let head: u16 = input.read()?;
+        let db = Database::new((head >> OPERATION_BITS) as u8).expect("four bits are a database");
+        Ok(Self { operation: head % (1 << OPERATION_BITS), db, args: input.read()? })
+    }
+}
+
 layout!(struct ScriptPublishedMessage { is_sharded, channel, payload });
 
 impl From<&Key> for RedisReply {

@@ -43,11 +43,11 @@ pub struct EvictionAccessStats {
     pub counts: FrequencySketch,
     /// S3-FIFO: keys recently evicted from the small queue.
     pub ghosts: FrequencySketch,
-    /// S3-FIFO: the newest keys, oldest first. Some may be gone.
+    /// S3-FIFO: the sort keys of the newest keys, oldest first. Some may be gone.
     pub small_queue: ItemSequence,
 }
 
-/// Returns the hash that identifies a key in the sketches.
+/// Returns the hash that identifies a key in the sketches: that of its name, whatever its database.
 #[expect(clippy::cast_possible_truncation, reason = "half of a hash is enough")]
 pub fn key_hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
@@ -95,7 +95,7 @@ impl EvictionAccessStats {
         let KeyEffect::Put { created, .. } = event.effect else { return };
         let hash = key_hash(event.key.as_bytes());
         if created && self.ghosts.estimate(hash) == 0 {
-            self.small_queue.push(event.key.as_bytes());
+            self.small_queue.push(event.key.sort_key());
         } else if created {
             self.age_counts_on_promotion(keys);
         } else if 0 < self.estimate(hash) || !event.operation.contains("EXPIRE") {

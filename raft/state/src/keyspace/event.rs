@@ -14,10 +14,12 @@ use steadfast_codec::types::{Key, Revision};
 use super::AppliedKeyChanges;
 use crate::keyspace::stored::StoredKeyValue;
 
-/// Prefix of a key's notification channel, whose messages are event names.
-pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
-/// Prefix of an event's notification channel, whose messages are keys.
-pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
+/// Begins a key's notification channel, `__keyspace@0__:key`, whose messages are event names.
+pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
+/// Begins an event's notification channel, `__keyevent@0__:event`, whose messages are keys.
+pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@";
+/// Follows the database in both.
+pub const DB_SUFFIX: &[u8] = b"__:";
 
 /// The operation of events that the expiry of hash fields causes.
 pub const FIELD_EXPIRY: &str = "HEXPIRED";

@@ -20,7 +20,7 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::Revision;
+use steadfast_codec::types::{Key, Revision};
 
 use super::access_stats::{EvictionAccessStats, key_hash};
 use super::event::KeyEffect;
@@ -152,9 +152,9 @@ impl Keyspace {
     fn evict_key(&mut self, stored: &StoredKeyValue, changes: &mut AppliedKeyChanges) {
         changes.keys.push(stored.to_key());
         changes.record_removal(stored, KeyEffect::Evicted, Revision(self.applied.0 + 1));
-        let removed = self.remove(stored.key());
+        let removed = self.remove(stored.sort_key());
         changes.defer_free_if_large(removed);
-        self.namespaces.count_eviction(stored.key());
+        self.namespaces.count_eviction(stored.sort_key());
     }
 
     fn evict_next_to_expire(
@@ -194,7 +194,7 @@ impl Keyspace {
                 break;
             }
             taken += 1;
-            let hash = key_hash(key.bytes());
+            let hash = key_hash(Key::split_sort_key(key.bytes()).1);
             let (uses, _) = self.access_stats_mut(goal.namespace);
             if 0 < uses.estimate(hash) {
                 uses.age_counts_on_promotion(keys);
@@ -217,7 +217,7 @@ impl Keyspace {
     /// changed its prefix since the key was queued.
     fn may_evict(&self, goal: &EvictionTarget, stored: &StoredKeyValue) -> bool {
         let settings = self.namespaces.settings();
-        let index = settings.binary_search_by_key_prefix(stored.key()).ok();
+        let index = settings.binary_search_by_key_prefix(stored.sort_key()).ok();
         let own = index.and_then(|index| settings.list()[index].policy).unwrap_or(goal.policy);
         (goal.namespace.is_none() || goal.namespace == index)
             && stored.is_in_scope(own.scope().min(goal.policy.scope()))
@@ -246,9 +246,9 @@ impl Keyspace {
         let sample = self.sample_for_target(goal, rng);
         let older = sample.into_iter().filter(|stored| stored.revision() <= before);
         let mut drawn: Vec<_> = older.map(|stored| (self.eviction_rank(goal, stored, seed), stored)).collect();
-        drawn.sort_by(|(rank, a), (other, b)| rank.cmp(other).then_with(|| a.key().cmp(b.key())));
+        drawn.sort_by(|(rank, a), (other, b)| rank.cmp(other).then_with(|| a.sort_key().cmp(b.sort_key())));
         // Sampled ranges may overlap.
-        drawn.dedup_by(|(_, a), (_, b)| a.key() == b.key());
+        drawn.dedup_by(|(_, a), (_, b)| a.sort_key() == b.sort_key());
         // Evict no larger a fraction of a small sample than of a full one.
         let going = if is_narrowed {
             (drawn.len() * VICTIMS_PER_SAMPLE_MAX).div_ceil(SAMPLE_POSITIONS * KEYS_PER_POSITION)
@@ -332,6 +332,6 @@ impl Keyspace {
 
     /// Returns what is stored under the key of an item of `deadlines`.
     fn stored_key_for_deadline_entry(&self, due: &StoredKeyValue) -> &StoredKeyValue {
-        self.stored.get(due.key()).expect("what has a deadline is stored")
+        self.stored.get(due.sort_key()).expect("what has a deadline is stored")
     }
 }

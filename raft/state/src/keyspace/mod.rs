@@ -1,5 +1,7 @@
 //! The keys and values of a shard, accessed only through [`KeyspaceReadView`] for reads and [`KeyspaceWriteView`] for writes.
 //!
+//! All databases share one tree, ordered by [`Key::sort_key`], so each is a range of it.
+//!
 //! # Invariants
 //!
 //! 1. A key exists while it is stored and its deadline, if it has one, is after `now`. Keys past
@@ -18,7 +20,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
 
 use self::stored::{CollectionDowncast, FromStoredValue, StoredCollection, StoredKeyValue, StoredString};
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
@@ -148,13 +150,13 @@ impl Keyspace {
 
     /// Whether `key` may have been written after the shard had this revision, or is about to lose expired fields.
     pub(crate) fn has_changed_since(&self, key: &Key, since: Revision) -> bool {
-        match self.stored.get(key.as_bytes()) {
+        match self.stored.get(key.sort_key()) {
             Some(stored) if stored.exists_at(self.now) => {
                 stored.first_field_deadline().is_some_and(|end| end <= self.now)
             }
             stored => {
                 let last = stored.map(StoredKeyValue::revision).unwrap_or_default();
-                since < last.max(self.removals.last_revision(key.as_bytes()))
+                since < last.max(self.removals.last_revision(key.sort_key()))
             }
         }
     }
@@ -197,7 +199,7 @@ impl Keyspace {
     }
 
     pub fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
-        self.stored.get(key.as_bytes()).filter(|stored| stored.exists_at(self.now))
+        self.stored.get(key.sort_key()).filter(|stored| stored.exists_at(self.now))
     }
 
     /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
@@ -207,22 +209,22 @@ impl Keyspace {
 
     /// Returns the lease on `key`, if there is one. The key does not exist then.
     fn unexpired_miss_lease(&self, key: &Key) -> Option<&StoredKeyValue> {
-        let stored = self.stored.get(key.as_bytes())?;
+        let stored = self.stored.get(key.sort_key())?;
         (stored.is_miss_lease() && stored.is_unexpired_at(self.now)).then_some(stored)
     }
 
     /// Returns the accounted bytes of a key and its value; 0 if it does not exist.
-    pub(crate) fn key_and_value_size(&self, key: &[u8]) -> u64 {
-        let stored = self.stored.get(key).filter(|stored| stored.exists_at(self.now));
+    pub(crate) fn key_and_value_size(&self, db: Database, name: &[u8]) -> u64 {
+        let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.exists_at(self.now));
         stored.map_or(0, accounted_bytes)
     }
 
     /// Returns the accounted bytes of a collection; 0 if the key holds none.
-    pub(crate) fn collection_bytes(&self, key: &[u8]) -> u64 {
+    pub(crate) fn collection_bytes(&self, db: Database, name: &[u8]) -> u64 {
         if !self.has_collections() {
             return 0;
         }
-        let stored = self.stored.get(key).filter(|stored| stored.as_collection().is_some());
+        let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.as_collection().is_some());
         stored.map_or(0, accounted_bytes)
     }
 
@@ -231,9 +233,9 @@ impl Keyspace {
         self.stored.iter()
     }
 
-    /// Returns the same from `key` on.
-    pub(crate) fn iter_from(&self, key: &[u8]) -> KeyTreeIter<'_> {
-        self.stored.iter_from(key)
+    /// Returns the same from this sort key on.
+    pub(crate) fn iter_from(&self, sort_key: &[u8]) -> KeyTreeIter<'_> {
+        self.stored.iter_from(sort_key)
     }
 
     /// Returns the highest key that is stored.
@@ -268,7 +270,7 @@ impl Keyspace {
             match self.deadlines.first() {
                 Some(stored) if !stored.exists_at(self.now) => {
                     let stored = stored.clone();
-                    let removed = self.remove(stored.key()).expect("what has a deadline is stored");
+                    let removed = self.remove(stored.sort_key()).expect("what has a deadline is stored");
                     changes.record_removal(&removed, KeyEffect::Expired, self.applied);
                     changes.defer_free_if_large(Some(removed));
                     changes.expired += 1;
@@ -286,7 +288,7 @@ impl Keyspace {
             && !due.exists_at(self.now)
         {
             let (key, now) = (due.to_key(), self.now);
-            let stored = self.stored.get(key.as_bytes()).expect("the index holds what is stored");
+            let stored = self.stored.get(key.sort_key()).expect("the index holds what is stored");
             let mut revision = stored.revision();
             if ReleaseVersion::V0_3 <= self.release {
                 // The key stays and its content changes: `WATCH` and ETags must tell.
@@ -298,7 +300,7 @@ impl Keyspace {
             let (count, outcome) = ended.expect("only hashes have fields");
             count_max -= count;
             let effect = if matches!(outcome, UpdateOutcome::Empty) {
-                self.remove(key.as_bytes());
+                self.remove(key.sort_key());
                 changes.expired += 1;
                 KeyEffect::Expired
             } else {
@@ -333,11 +335,11 @@ impl Keyspace {
     pub(crate) fn store(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
         let bytes = accounted_bytes(&stored);
         self.bytes += bytes;
-        self.namespaces.update_usage(stored.key(), |usage| usage + KeyTotals::for_key(&stored));
+        self.namespaces.update_usage(stored.sort_key(), |usage| usage + KeyTotals::for_key(&stored));
         self.collections += usize::from(stored.as_collection().is_some());
         let due = stored.deadline().is_some().then(|| stored.to_deadline_index_entry());
         let field_due =
-            stored.first_field_deadline().map(|end| StoredKeyValue::field_deadline_entry(stored.key(), end));
+            stored.first_field_deadline().map(|end| StoredKeyValue::field_deadline_entry(stored.sort_key(), end));
         self.expiring_bytes += if due.is_some() { bytes } else { 0 };
         let replaced = self.stored.insert(stored);
         if let Some(replaced) = &replaced {
@@ -353,12 +355,12 @@ impl Keyspace {
         replaced
     }
 
-    /// Removes whatever is stored under `key`, and returns it.
-    fn remove(&mut self, key: &[u8]) -> Option<StoredKeyValue> {
-        let removed = self.stored.remove(key)?;
+    /// Removes whatever is stored under a sort key, and returns it.
+    fn remove(&mut self, sort_key: &[u8]) -> Option<StoredKeyValue> {
+        let removed = self.stored.remove(sort_key)?;
         self.drop_accounting_and_deadlines(&removed);
         if ReleaseVersion::V0_3 <= self.release {
-            self.removals.record(key, removed.revision());
+            self.removals.record(sort_key, removed.revision());
         }
         Some(removed)
     }
@@ -370,7 +372,7 @@ impl Keyspace {
         revision: Revision,
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
     ) -> Result<(R, UpdateOutcome), Failure> {
-        let Some(StoredKeyValue::Collection(collected)) = self.stored.get_mut(key.as_bytes()) else {
+        let Some(StoredKeyValue::Collection(collected)) = self.stored.get_mut(key.sort_key()) else {
             return Err(WRONG_TYPE);
         };
         let StoredCollection { collection, revision: last, deadline, .. } = Arc::make_mut(collected);
@@ -388,10 +390,10 @@ impl Keyspace {
         let outcome = if collection.is_empty() { UpdateOutcome::Empty } else { UpdateOutcome::Changed };
         let end = collection.first_field_deadline();
         let [before, after] = [before, after].map(|bytes| KeyTotals::for_key_size(bytes, deadline.is_some()));
-        self.stored.update_usage(key.as_bytes(), before, after);
-        self.namespaces.update_usage(key.as_bytes(), |usage| usage + after - before);
+        self.stored.update_usage(key.sort_key(), before, after);
+        self.namespaces.update_usage(key.sort_key(), |usage| usage + after - before);
         if end != end_before {
-            let due = |end| StoredKeyValue::field_deadline_entry(key.as_bytes(), end);
+            let due = |end| StoredKeyValue::field_deadline_entry(key.sort_key(), end);
             if let Some(before) = end_before.map(due) {
                 self.field_deadlines.remove(&DeadlineOrder::sort_key(&before));
             }
@@ -406,7 +408,7 @@ impl Keyspace {
     fn drop_accounting_and_deadlines(&mut self, gone: &StoredKeyValue) {
         let bytes = accounted_bytes(gone);
         self.bytes -= bytes;
-        self.namespaces.update_usage(gone.key(), |usage| usage - KeyTotals::for_key(gone));
+        self.namespaces.update_usage(gone.sort_key(), |usage| usage - KeyTotals::for_key(gone));
         self.collections -= usize::from(gone.as_collection().is_some());
         if gone.deadline().is_some() {
             self.expiring_bytes -= bytes;
@@ -414,7 +416,7 @@ impl Keyspace {
             assert!(indexed.is_some(), "a deadline was not in the index");
         }
         if let Some(end) = gone.first_field_deadline() {
-            let due = StoredKeyValue::field_deadline_entry(gone.key(), end);
+            let due = StoredKeyValue::field_deadline_entry(gone.sort_key(), end);
             let indexed = self.field_deadlines.remove(&DeadlineOrder::sort_key(&due));
             assert!(indexed.is_some(), "the end of a field was not in the index");
         }
@@ -528,22 +530,6 @@ impl KeyspaceWriteView<'_> {
         self.context.reply_budget()
     }
 
-    /// Returns up to `count_max` existing or leased keys with `prefix`, ascending, scanning at most `visits_max` stored
-    /// keys, and whether there may be more.
-    pub(crate) fn keys_with_prefix(&self, prefix: &[u8], count_max: usize, visits_max: usize) -> (Vec<Key>, bool) {
-        let mut keys = Vec::new();
-        let stored = self.keyspace.iter_from(prefix);
-        for (visits, stored) in stored.take_while(|it| it.key().starts_with(prefix)).enumerate() {
-            if keys.len() == count_max || visits == visits_max {
-                return (keys, true);
-            }
-            if stored.is_unexpired_at(self.now()) {
-                keys.push(stored.to_key());
-            }
-        }
-        (keys, false)
-    }
-
     /// Stores a string. Returns whether the key existed.
     pub fn put_and_report_if_existed(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
         let deadline = self.deadline_or_default(key, deadline);
@@ -590,7 +576,7 @@ impl KeyspaceWriteView<'_> {
             }
             UpdateOutcome::Empty => {
                 self.mark_changed(key);
-                self.keyspace.remove(key.as_bytes());
+                self.keyspace.remove(key.sort_key());
                 self.record_event(key, KeyEffect::Emptied);
             }
         }
@@ -599,11 +585,11 @@ impl KeyspaceWriteView<'_> {
 
     /// Removes a key, or the lease on it. Returns whether the key existed.
     pub fn remove(&mut self, key: &Key) -> bool {
-        let stored = self.keyspace.stored.get(key.as_bytes());
+        let stored = self.keyspace.stored.get(key.sort_key());
         let Some(stored) = stored.filter(|it| it.is_unexpired_at(self.now())) else { return false };
         let existed = !stored.is_miss_lease();
         self.mark_changed(key);
-        let removed = self.keyspace.remove(key.as_bytes());
+        let removed = self.keyspace.remove(key.sort_key());
         self.changes.defer_free_if_large(removed);
         if existed {
             self.record_event(key, KeyEffect::Deleted);
@@ -709,16 +695,6 @@ impl KeyspaceReadView<'_> {
 
     pub(crate) fn reply_budget(&self) -> ReplyBudget {
         self.context.reply_budget()
-    }
-
-    /// Returns an existing key chosen by `number`. `None`: there is none, or none in the scanned range.
-    pub(crate) fn random_key(&self, number: u64) -> Option<&StoredKeyValue> {
-        self.keyspace.stored.pick_random(number).filter(|stored| stored.exists_at(self.now))
-    }
-
-    /// Returns the number of keys, those that have just expired included.
-    pub(crate) fn len(&self) -> usize {
-        self.keyspace.len()
     }
 
     pub fn is_empty(&self) -> bool {

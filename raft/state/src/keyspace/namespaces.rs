@@ -8,6 +8,8 @@
 //! Prefixes do not overlap, so they cut the keys into segments: the odd ones are namespaces. When the namespaces
 //! change, the totals of the segments are read from the branches of the tree, without a scan; writes then keep them
 //! current. Without namespaces there are no segments.
+//!
+//! Keys are given by their sort keys here, so a prefix, which is UTF-8, matches only keys of database 0.
 
 use std::sync::Arc;
 
@@ -129,7 +131,7 @@ impl ShardNamespaces {
             return;
         }
         for event in &changes.events {
-            let index = self.settings.binary_search_by_key_prefix(event.key.as_bytes()).ok();
+            let index = self.settings.binary_search_by_key_prefix(event.key.sort_key()).ok();
             if let Some(index) = index.filter(|it| self.uses_s3_fifo(*it) && self.needs_access_stats_now(*it)) {
                 let keys = self.usage(index).keys;
                 self.eviction_states[index].access_stats.record_s3_fifo_write(event, keys);
@@ -138,7 +140,7 @@ impl ShardNamespaces {
         let reads = reads.iter().map(|(index, hash)| (usize::from(*index), *hash));
         let writes = changes.keys.iter().filter_map(|key| {
             let index =
-                self.settings.binary_search_by_key_prefix(key.as_bytes()).ok().filter(|it| !self.uses_s3_fifo(*it))?;
+                self.settings.binary_search_by_key_prefix(key.sort_key()).ok().filter(|it| !self.uses_s3_fifo(*it))?;
             Some((index, key_hash(key.as_bytes())))
         });
         let mut uses: Vec<_> = reads.chain(writes).filter(|(index, _)| self.needs_access_stats_now(*index)).collect();
@@ -214,7 +216,7 @@ impl Keyspace {
 impl KeyspaceWriteView<'_> {
     /// Returns the default deadline of `key`'s namespace, for values that are set without one.
     pub(crate) fn default_deadline(&self, key: &Key) -> Option<LogTime> {
-        self.keyspace.namespaces.for_key(key.as_bytes())?.default_ttl.map(|ttl| self.deadline_after(ttl))
+        self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl.map(|ttl| self.deadline_after(ttl))
     }
 
     /// Returns `deadline`, or else the default. A key that exists without a deadline gets none by being modified.

@@ -1,25 +1,45 @@
-//! Removing all keys with a prefix at once.
+//! Ranges of keys: those of a database, or those with a prefix in one. Counting or removing a range visits no key.
 
 use std::sync::Arc;
 
+use steadfast_codec::types::{Database, Key, ReleaseVersion};
+
 use super::removals::RemovedKeyTable;
-use super::{Keyspace, KeyspaceWriteView};
+use super::usage::KeyTotals;
+use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use crate::entry::eviction::EvictableKeyClass;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::KeyTree;
 
 impl Keyspace {
+    /// Returns all that is stored in `db` with `prefix`, ascending from the name `from`, what has expired included.
+    pub(crate) fn iter_prefix<'a>(
+        &'a self,
+        db: Database,
+        prefix: &[u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = &'a StoredKeyValue> + use<'a> {
+        let end = db.sort_key_range(prefix).end;
+        self.iter_from(&db.sort_key(from.max(prefix))).take_while(move |stored| stored.sort_key() < &end[..])
+    }
+
+    /// Returns the totals of a database, keys past their deadline and not yet removed included.
+    pub fn db_totals(&self, db: Database) -> KeyTotals {
+        let range = db.sort_key_range(b"");
+        self.stored.totals_of_keys_before(&range.end) - self.stored.totals_of_keys_before(&range.start)
+    }
+
     /// Returns how many were stored. The cost is the height of the tree, and one pass over the deadlines if some of
     /// them go and others stay.
-    fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
-        let before = self.stored.root.usage();
-        self.stored.remove_range(prefix, prefix_end(prefix).as_deref());
+    fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
+        let (before, range) = (self.stored.root.usage(), db.sort_key_range(prefix));
+        self.stored.remove_range(&range.start, Some(&range.end));
         let removed = before - self.stored.root.usage();
         let expiring = removed.in_scope(EvictableKeyClass::Expiring);
         self.bytes -= removed.bytes;
         self.expiring_bytes -= expiring.bytes;
         self.collections -= removed.collections;
-        let stays = |due: &StoredKeyValue| !due.key().starts_with(prefix);
+        let stays = |due: &StoredKeyValue| due.db() != db || !due.key().starts_with(prefix);
         if expiring.keys == self.deadlines.len() {
             self.deadlines = KeyTree::default();
         } else if 0 < expiring.keys {
@@ -36,18 +56,52 @@ impl Keyspace {
 }
 
 impl KeyspaceWriteView<'_> {
+    /// Returns up to `count_max` existing or leased keys with `prefix`, ascending, scanning at most `visits_max` stored
+    /// keys, and whether there may be more.
+    pub(crate) fn keys_with_prefix(
+        &self,
+        db: Database,
+        prefix: &[u8],
+        count_max: usize,
+        visits_max: usize,
+    ) -> (Vec<Key>, bool) {
+        let mut keys = Vec::new();
+        for (visits, stored) in self.keyspace.iter_prefix(db, prefix, b"").enumerate() {
+            if keys.len() == count_max || visits == visits_max {
+                return (keys, true);
+            }
+            if stored.is_unexpired_at(self.now()) {
+                keys.push(stored.to_key());
+            }
+        }
+        (keys, false)
+    }
+
     /// Removes all keys with `prefix` without visiting them, and so without events. Returns their number, which
     /// includes leases and keys that have just expired.
-    pub(crate) fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
+    pub(crate) fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
         self.keyspace.removals = RemovedKeyTable::with_floor(self.keyspace.applied);
         (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
         self.changes.is_incomplete = true;
-        self.keyspace.remove_prefix(prefix)
+        self.keyspace.remove_prefix(db, prefix)
     }
 }
 
-/// Returns the lowest key above all that begin with `prefix`, if there is one.
-fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    Some([&prefix[..last], &[prefix[last] + 1]].concat())
+impl KeyspaceReadView<'_> {
+    /// Returns the number of keys in `db`, those that have just expired included.
+    pub(crate) fn len(&self, db: Database) -> usize {
+        self.keyspace.db_totals(db).keys
+    }
+
+    /// Returns an existing key of `db`, chosen by `number`. `None`: there is none, or the chosen one has expired.
+    pub(crate) fn random_key(&self, db: Database, number: u64) -> Option<&StoredKeyValue> {
+        let tree = &self.keyspace.stored;
+        let chosen = if self.keyspace.release < ReleaseVersion::V0_3 && self.len(db) == tree.len() {
+            tree.pick_random(number)
+        } else {
+            let rank = usize::try_from(number.checked_rem(self.len(db) as u64)?).expect("it is below a length");
+            tree.iter_skipping(tree.totals_of_keys_before(&db.sort_key(b"")).keys + rank).next()
+        };
+        chosen.filter(|stored| stored.exists_at(self.now))
+    }
 }

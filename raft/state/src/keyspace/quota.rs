@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use steadfast_codec::types::Key;
+
 use super::undo::Savepoint;
 use super::{AppliedKeyChanges, Keyspace};
 use crate::entry::namespace::{NamespaceViolation, QuotaOrValueSizeLimit};
@@ -20,16 +22,16 @@ struct NamespaceDelta {
 
 impl Keyspace {
     /// Prepares for a write of these keys. `None`: no limit applies to them.
-    pub(crate) fn savepoint_for_limits<'a>(
+    pub(crate) fn savepoint_for_limits(
         &self,
-        keys: impl FnOnce() -> Vec<&'a [u8]>,
+        keys: impl FnOnce() -> Vec<Key>,
         changes: &AppliedKeyChanges,
     ) -> Option<Savepoint> {
         if self.namespaces.is_empty() {
             return None;
         }
         let keys = keys();
-        let mut namespaces = keys.iter().filter_map(|key| self.namespaces.for_key(key));
+        let mut namespaces = keys.iter().filter_map(|key| self.namespaces.for_key(key.sort_key()));
         let is_limited = namespaces.any(|it| it.quota_bytes.or(it.value_bytes_max).is_some());
         is_limited.then(|| {
             let mut savepoint = self.savepoint(changes);

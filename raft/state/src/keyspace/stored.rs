@@ -1,10 +1,11 @@
 //! A key and its value in one shared allocation.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime, Revision, Value};
+use steadfast_codec::types::{Database, Key, LogTime, Revision, Value};
 
 use crate::values::bloom::Bloom;
 use crate::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
@@ -31,14 +32,14 @@ const _: () = assert!(size_of::<StoredKeyValue>() == 16);
 ///   | head  | revision | deadline, if head says so | key | value |
 /// ```
 ///
-/// `head` is the length of the key, and [`HAS_DEADLINE`]. One allocation instead of three, and 16
+/// `key` is the sort key, and `head` its length and [`HAS_DEADLINE`]; see also [`LONG_KEY`]. One allocation instead of three, and 16
 /// bytes to point to it instead of 88, is what makes many small keys fit.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredString(pub(crate) Arc<[u8]>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredCollection {
-    pub(crate) key: Box<[u8]>,
+    pub(crate) sort_key: Box<[u8]>,
     pub(crate) revision: Revision,
     pub(crate) deadline: Option<LogTime>,
     pub(crate) collection: Collection,
@@ -95,7 +96,7 @@ collections! { Hash List Set SortedSet Stream Bloom }
 impl StoredKeyValue {
     /// Copies a key and plain bytes into one allocation.
     pub(crate) fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
-        Self::String(StoredString::new(key.as_bytes(), value.as_bytes(), revision, deadline))
+        Self::String(StoredString::new(key.sort_key(), value.as_bytes(), revision, deadline))
     }
 
     pub(crate) fn from_collection(
@@ -106,8 +107,8 @@ impl StoredKeyValue {
     ) -> Self {
         // Track changes from here on, also for a collection loaded from a snapshot.
         collection.take_dirty_flag();
-        let key = key.as_bytes().into();
-        Self::Collection(Arc::new(StoredCollection { key, revision, deadline, collection }))
+        let sort_key = key.sort_key().into();
+        Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection }))
     }
 
     /// Returns a lease on a key that does not exist: a collection without items, which no key holds.
@@ -124,28 +125,39 @@ impl StoredKeyValue {
     pub(crate) fn to_deadline_index_entry(&self) -> Self {
         match self {
             Self::String(_) => self.clone(),
-            Self::Collection(it) => Self::String(StoredString::new(&it.key, &[], Revision::default(), it.deadline)),
+            Self::Collection(it) => {
+                Self::String(StoredString::new(&it.sort_key, &[], Revision::default(), it.deadline))
+            }
         }
     }
 
     /// Returns a hash's placeholder in the index of earliest field expiries.
-    pub(crate) fn field_deadline_entry(key: &[u8], end: LogTime) -> Self {
-        Self::String(StoredString::new(key, &[], Revision::default(), Some(end)))
+    pub(crate) fn field_deadline_entry(sort_key: &[u8], end: LogTime) -> Self {
+        Self::String(StoredString::new(sort_key, &[], Revision::default(), Some(end)))
     }
 
     pub(crate) fn first_field_deadline(&self) -> Option<LogTime> {
         self.as_collection().and_then(Collection::first_field_deadline)
     }
 
+    /// Returns the name of its key.
     pub fn key(&self) -> &[u8] {
+        Key::split_sort_key(self.sort_key()).1
+    }
+
+    pub fn db(&self) -> Database {
+        Key::split_sort_key(self.sort_key()).0
+    }
+
+    pub fn sort_key(&self) -> &[u8] {
         match self {
-            Self::String(plain) => plain.key(),
-            Self::Collection(collected) => &collected.key,
+            Self::String(plain) => plain.sort_key(),
+            Self::Collection(collected) => &collected.sort_key,
         }
     }
 
     pub fn to_key(&self) -> Key {
-        Key::try_from(Bytes::copy_from_slice(self.key())).expect("what was a key is one")
+        Key::from_sort_key(self.sort_key())
     }
 
     pub fn kind(&self) -> ValueType {
@@ -213,6 +225,8 @@ impl StoredKeyValue {
 
 /// In the head: the key has a deadline.
 const HAS_DEADLINE: u16 = 1 << 15;
+/// In the head, in place of a length that does not fit: a `u64` in front of the key has it.
+const LONG_KEY: u16 = HAS_DEADLINE - 1;
 /// Bytes in front of the deadline or the key.
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
@@ -220,10 +234,12 @@ const DEADLINE_BYTES: usize = 8;
 impl StoredString {
     fn new(key: &[u8], value: &[u8], revision: Revision, deadline: Option<LogTime>) -> Self {
         let flag = if deadline.is_some() { HAS_DEADLINE } else { 0 };
-        let head = flag | u16::try_from(key.len()).expect("a key is within its bound");
+        let short_len = u16::try_from(key.len()).unwrap_or(LONG_KEY).min(LONG_KEY);
+        let (head, long_len) = (flag | short_len, (key.len() as u64).to_be_bytes());
+        let long_len = if short_len == LONG_KEY { &long_len[..] } else { &[] };
         let deadline = deadline.map(|deadline| deadline.0.to_be_bytes());
         let deadline = deadline.as_ref().map_or(&[][..], <[u8; DEADLINE_BYTES]>::as_slice);
-        let parts = [&head.to_be_bytes()[..], &revision.0.to_be_bytes(), deadline, key, value];
+        let parts = [&head.to_be_bytes()[..], &revision.0.to_be_bytes(), deadline, long_len, key, value];
         let len = parts.iter().map(|part| part.len()).sum();
         let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
         let mut rest = Arc::get_mut(&mut bytes).expect("nobody else has it yet");
@@ -236,7 +252,7 @@ impl StoredString {
     }
 
     pub fn value_bytes(&self) -> &[u8] {
-        &self.0[self.value_start()..]
+        &self.0[self.key_range().end..]
     }
 
     /// Returns the value, sharing its bytes without a copy.
@@ -249,8 +265,8 @@ impl StoredString {
         self.has_deadline().then(|| LogTime(self.read_u64_at(FIXED_BYTES)))
     }
 
-    fn key(&self) -> &[u8] {
-        &self.0[self.key_start()..self.value_start()]
+    fn sort_key(&self) -> &[u8] {
+        &self.0[self.key_range()]
     }
 
     fn revision(&self) -> Revision {
@@ -265,12 +281,13 @@ impl StoredString {
         self.header() & HAS_DEADLINE != 0
     }
 
-    fn key_start(&self) -> usize {
-        if self.has_deadline() { FIXED_BYTES + DEADLINE_BYTES } else { FIXED_BYTES }
-    }
-
-    fn value_start(&self) -> usize {
-        self.key_start() + usize::from(self.header() & !HAS_DEADLINE)
+    fn key_range(&self) -> Range<usize> {
+        let start = if self.has_deadline() { FIXED_BYTES + DEADLINE_BYTES } else { FIXED_BYTES };
+        let (start, len) = match self.header() & !HAS_DEADLINE {
+            LONG_KEY => (start + size_of::<u64>(), usize::try_from(self.read_u64_at(start)).expect("it was a length")),
+            len => (start, len.into()),
+        };
+        start..start + len
     }
 
     fn read_u64_at(&self, at: usize) -> u64 {
@@ -282,7 +299,7 @@ impl StoredString {
 impl fmt::Debug for StoredString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Plain")
-            .field("key", &self.key().escape_ascii().to_string())
+            .field("key", &Key::from_sort_key(self.sort_key()))
             .field("value", &self.value())
             .field("revision", &self.revision())
             .field("deadline", &self.deadline())

@@ -57,12 +57,12 @@ pub(crate) struct DeadlineOrder;
 
 impl TreeOrder for KeyOrder {
     fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]> {
-        stored.key().into()
+        stored.sort_key().into()
     }
 
     #[inline]
     fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
-        stored.key().cmp(place)
+        stored.sort_key().cmp(place)
     }
 }
 
@@ -75,12 +75,12 @@ impl DeadlineOrder {
 
 impl TreeOrder for DeadlineOrder {
     fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]> {
-        [&Self::deadline_bytes(stored), stored.key()].concat().into()
+        [&Self::deadline_bytes(stored), stored.sort_key()].concat().into()
     }
 
     fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
         let (deadline, key) = place.split_at(8);
-        Self::deadline_bytes(stored)[..].cmp(deadline).then_with(|| stored.key().cmp(key))
+        Self::deadline_bytes(stored)[..].cmp(deadline).then_with(|| stored.sort_key().cmp(key))
     }
 }
 

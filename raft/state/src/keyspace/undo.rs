@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_codec::types::Revision;
+use steadfast_codec::types::{Key, Revision};
 
 use super::removals::RemovedKeyTable;
 use super::{AppliedKeyChanges, Keyspace};
@@ -28,7 +28,8 @@ pub struct Savepoint {
 
 impl UndoLog {
     /// Saves what `key` holds, unless it was saved before.
-    pub fn save(&mut self, keyspace: &Keyspace, key: &[u8]) {
+    pub fn save(&mut self, keyspace: &Keyspace, key: &Key) {
+        let key = key.sort_key();
         if !self.stored.contains_key(key) {
             self.stored.insert(key.into(), keyspace.stored.get(key).cloned());
         }

@@ -14,7 +14,8 @@ pub struct KeyTotals {
     pub bytes: u64,
     /// How many of them are collections, whatever the scope.
     pub collections: usize,
-    expiring_keys: usize,
+    /// How many have a deadline.
+    pub expiring_keys: usize,
     expiring_bytes: u64,
 }
 

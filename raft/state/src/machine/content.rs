@@ -7,7 +7,7 @@
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`]
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
-//!   each key, ascending
+//!   each key, ascending by database and name
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
 //!   value     of a string its bytes; of a collection items u64 | item ...
@@ -154,13 +154,13 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             let Some(stored) = self.keys.next() else {
                 match self.uses.next() {
                     Some(AccessStatsPart::Page(page)) => self.buffer.extend_from_slice(page),
-                    Some(AccessStatsPart::Queued(key)) => self.buffer.put_bytes16(key),
+                    Some(AccessStatsPart::Queued(key)) => Key::encode_sort_key(key, &mut self.buffer),
                     None => break,
                 }
                 continue;
             };
             (stored.revision(), stored.deadline()).put(&mut self.buffer);
-            self.buffer.put_bytes16(stored.key());
+            Key::encode_sort_key(stored.sort_key(), &mut self.buffer);
             if CONTENT_VERSION_TYPED <= self.version {
                 let form = stored.as_collection().map(Collection::encoding);
                 form.unwrap_or(ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String)).put(&mut self.buffer);
@@ -216,7 +216,7 @@ impl AccessStatsLeftToLoad {
             sketch.add_page(input.read()?);
             *left -= 1;
         } else {
-            uses.small_queue.push(Key::get(input)?.as_bytes());
+            uses.small_queue.push(Key::get(input)?.sort_key());
             self.queued_keys -= 1;
         }
         Ok(())
@@ -355,7 +355,7 @@ impl ShardStateMachine {
         if applied < found {
             return Err(StateLoadError::FutureRevision { found, applied });
         }
-        if self.keyspace.last().is_some_and(|last| stored.key() <= last.key()) {
+        if self.keyspace.last().is_some_and(|last| stored.sort_key() <= last.sort_key()) {
             return Err(StateLoadError::OutOfOrder);
         }
         let replaced = self.keyspace.store(stored);

@@ -45,7 +45,7 @@ impl ShardStateMachine {
         let (mut after, mut changes) = (self.clone(), AppliedKeyChanges::default());
         after.apply_command(command, &mut changes);
         let largest = |state: &Self| {
-            let keys = changes.keys.iter().map(|key| state.keyspace.key_and_value_size(key.as_bytes()));
+            let keys = changes.keys.iter().map(|key| state.keyspace.key_and_value_size(key.db(), key.as_bytes()));
             keys.max().unwrap_or(0)
         };
         let (before, now) = (largest(self), largest(&after));
@@ -69,7 +69,8 @@ impl ShardStateMachine {
         let Some(batch) = command.as_write_request().filter(|it| it.batch_options().is_some()) else {
             return Self::growth_max(command);
         };
-        let collections = batch.keys().map(|key| self.keyspace.collection_bytes(key));
+        let collections =
+            batch.calls().flat_map(|call| call.keys().map(|key| self.keyspace.collection_bytes(call.db, key)));
         let existing = match collections.max().unwrap_or(0) {
             0 => 0,
             // Data moved between keys is not in the arguments.

@@ -25,7 +25,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch};
 
 use self::meta::ClusterMap;
 use crate::commands::{self, ReadResultsOrExpiry};
@@ -125,16 +125,21 @@ impl ShardStateMachine {
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }
 
-    /// Returns the stored keys from `from` upwards, except those that another shard owns. A skipped key yields `None`,
-    /// so that the caller can bound the work.
-    pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&StoredKeyValue>)> {
-        self.keyspace.iter_from(from).map(|stored| {
+    /// Returns the stored keys of `db` with `prefix`, from `from` upwards, except those that another shard owns. A
+    /// skipped key yields `None`, so that the caller can bound the work.
+    pub fn scan(
+        &self,
+        db: Database,
+        prefix: &[u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = (&[u8], Option<&StoredKeyValue>)> {
+        self.keyspace.iter_prefix(db, prefix, from).map(|stored| {
             let is_here = stored.exists_at(self.now()) && self.owns_slot(Slot::for_key_bytes(stored.key()));
             (stored.key(), is_here.then_some(stored))
         })
     }
 
-    /// Visits a bounded number of keys from `from` upwards, calling `see` with each existing key's accounted size and
+    /// Visits a bounded number of keys from the sort key `from` upwards, calling `see` with each existing key's accounted size and
     /// use count. Returns where to resume.
     pub fn visit_key_sizes(
         &self,
@@ -145,7 +150,7 @@ impl ShardStateMachine {
         let uses = self.keyspace.access_stats();
         for (looked, stored) in self.keyspace.iter_from(from).enumerate() {
             if looked == visits {
-                return Some(stored.key().to_vec());
+                return Some(stored.sort_key().to_vec());
             }
             if stored.exists_at(self.now()) {
                 see(stored, accounted_bytes(stored), uses.estimate(key_hash(stored.key())));
@@ -238,6 +243,9 @@ impl ShardStateMachine {
     fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> LogCommandResult {
         if let Some(options) = request.batch_options() {
             self.keyspace.upgrade_release(options.release);
+        } else if self.keyspace.release() < ReleaseVersion::V0_3 && request.has_extended_key() {
+            // Only batches name a release, and no earlier snapshot format holds such a key.
+            self.keyspace.upgrade_release(ReleaseVersion::V0_3);
         }
         if !self.owns_keys(request.keys()) {
             return LogCommandResult::WrongShard { epoch: self.epoch };

@@ -16,7 +16,7 @@ use super::codec::check_round_trip;
 
 fn redis_call(name: &str, args: Vec<Bytes>) -> RedisCall {
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-    RedisCall { operation, args }
+    RedisCall::new(operation, args)
 }
 
 fn static_bytes(text: &'static str) -> Bytes {

@@ -155,7 +155,7 @@ fn state_after(commands: &[&str]) -> ShardStateMachine {
         let mut words = command.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
         let name = words.next().expect("a name");
         let (operation, _) = CommandSpec::by_name(&name).expect("it is listed");
-        RedisCall { operation, args: words.collect() }
+        RedisCall::new(operation, words.collect())
     };
     let calls: Vec<_> = commands.iter().map(call).collect();
     let run = LogCommand::Write(WriteRequest::batch(

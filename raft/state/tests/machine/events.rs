@@ -9,14 +9,14 @@ use steadfast_state::keyspace::{AppliedKeyChanges, Keyspace};
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
 fn keys_by_name(state: &ShardStateMachine) -> BTreeMap<&[u8], Option<&StoredKeyValue>> {
-    state.keyspace().iter().filter(|it| !it.is_miss_lease()).map(|it| (it.key(), Some(it))).collect()
+    state.keyspace().iter().filter(|it| !it.is_miss_lease()).map(|it| (it.sort_key(), Some(it))).collect()
 }
 
 /// Checks that a copy of `before` that follows the events becomes `after`.
 pub(super) fn assert_events_explain_diff(before: &ShardStateMachine, events: &[KeyEvent], after: &ShardStateMachine) {
     let (mut copy, expected) = (keys_by_name(before), keys_by_name(after));
     for event in events {
-        let key = event.key.as_bytes();
+        let key = event.key.sort_key();
         if let KeyEffect::Put { created, .. } = event.effect {
             let old = copy.insert(key, expected.get(key).copied().flatten());
             assert!(created == old.is_none() && !event.operation.is_empty(), "{event:?}");
@@ -40,7 +40,7 @@ fn key_events_omit_rollbacks_and_report_expiry_of_overwritten_keys() {
         Some(LogTime(5)),
     );
     let mut start = keyspace.savepoint(&changes);
-    start.undo.save(&keyspace, key.as_bytes());
+    start.undo.save(&keyspace, &key);
     assert!(keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0)).remove(&key));
     keyspace.roll_back_to(start, &mut changes);
     keyspace.advance_time_and_expire_keys(LogTime(9), 0, &mut changes);

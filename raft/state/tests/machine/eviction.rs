@@ -155,7 +155,7 @@ fn s3_fifo_does_not_count_a_first_expire_as_an_access() {
     let mut state = initial_state();
     let mut uses_after = |name: &str, arg: &'static str| {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-        let calls = vec![RedisCall { operation, args: vec!["k".into(), arg.into()] }];
+        let calls = vec![RedisCall::new(operation, vec!["k".into(), arg.into()])];
         let options = BatchExecutionContext { output_bytes_max: 100, visits_max: 100, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         state.apply(&evicting_entry(2, EvictionPolicy::AllKeysS3Fifo, &[], vec![LogCommand::Write(batch)]));

@@ -34,7 +34,7 @@ fn set_namespaces_command(version: u64, list: impl IntoIterator<Item = Namespace
 fn redis_command(line: &str) -> LogCommand {
     let mut words = line.split(' ').map(|arg| Bytes::from(arg.to_owned()));
     let (operation, _) = CommandSpec::by_name(&words.next().unwrap()).unwrap();
-    let calls = vec![RedisCall { operation, args: words.collect() }];
+    let calls = vec![RedisCall::new(operation, words.collect())];
     let options = BatchExecutionContext { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
     LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
 }

@@ -39,7 +39,7 @@ pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisCall> {
     let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name));
     for (number, operation) in operations {
         let before = calls.len();
-        let tried = (0..2_000).map(|_| RedisCall { operation: number, args: random_args(operation, random) });
+        let tried = (0..2_000).map(|_| RedisCall::new(number, random_args(operation, random)));
         calls.extend(tried.filter(|call| commands::validate_call(call, ReleaseVersion::LATEST).is_ok()).take(10));
         // These need a dump payload.
         let is_met = before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
@@ -172,7 +172,7 @@ pub(super) fn call_for_key(command: &str, key: &str) -> RedisCall {
     let mut words = command.split(' ').map(|arg| if arg == "_" { key } else { arg });
     let name = words.next().expect("it has a name");
     let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-    RedisCall { operation, args: words.map(|arg| arg.to_owned().into()).collect() }
+    RedisCall::new(operation, words.map(|arg| arg.to_owned().into()).collect())
 }
 
 /// Returns the state after a call, and the call's error or else an empty text.
@@ -192,7 +192,7 @@ pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardSta
 fn cache_fill_lease_on_a_missing_key_survives_a_snapshot() {
     let run = |state: &mut ShardStateMachine, stamp: u64| {
         let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
-        let calls = vec![RedisCall { operation, args: vec!["a".into(), "5000".into()] }];
+        let calls = vec![RedisCall::new(operation, vec!["a".into(), "5000".into()])];
         let options = BatchExecutionContext { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         let commands = vec![LogCommand::Write(batch)];

@@ -191,7 +191,7 @@ impl GoldenScriptRunner {
         while let Some(arg) = args.next_pos() {
             words.push(Bytes::copy_from_slice(arg.as_bytes()));
         }
-        let call = RedisCall { operation, args: words };
+        let call = RedisCall::new(operation, words);
         if let Err(failure) = commands::validate_call(&call, ReleaseVersion::LATEST) {
             return Ok(format!("refused: {failure}"));
         }

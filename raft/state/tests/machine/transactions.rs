@@ -52,7 +52,7 @@ pub(super) fn apply_batch(
 
 fn eval_call(text: &str) -> KeyCommand {
     let RedisCall { operation, .. } = call_for_key("EVAL", "");
-    KeyCommand::Call(RedisCall { operation, args: vec![text.to_owned().into(), "0".into()] })
+    KeyCommand::Call(RedisCall::new(operation, vec![text.to_owned().into(), "0".into()]))
 }
 
 /// Returns a state in which each command of [`OVER_LIMITS`] exceeds one.

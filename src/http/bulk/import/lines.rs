@@ -324,7 +324,7 @@ impl ImportItems {
             // The command has the score first.
             if self.kind == ValueType::SortedSet { words.extend(item.rev()) } else { words.extend(item) }
         }
-        (node.parse_call(name, words).expect("its items were checked"), next)
+        (node.parse_call(key.db(), name, words).expect("its items were checked"), next)
     }
 }
 
@@ -371,7 +371,7 @@ pub(super) async fn store_collection(
 ) -> Result<ImportLineOutcome, ImportStoreError> {
     let ImportKeyAndWriteOptions { key, appends, if_absent, expiry } = place;
     let word = || Bytes::copy_from_slice(key.as_bytes());
-    let parse = |name: &[u8], words| node.parse_call(name, words).expect("these words are its own");
+    let parse = |name: &[u8], words| node.parse_call(key.db(), name, words).expect("these words are its own");
     // Revision 0 stands for a missing key.
     let batch = |revision: Option<Revision>, calls: Vec<RedisCall>| {
         let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });

@@ -477,7 +477,10 @@ mod tests {
             assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
             let more = r#"{"key": "gone", "type": "set", "items": ["2"], "more": true}"#;
             send("/v1/import?first_line=2", more).await.unwrap();
-            let keys = node.count_keys(Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
+            let keys = node
+                .count_keys(steadfast_codec::types::Database::ZERO, Instant::now() + limits::TIMEOUT_MAX)
+                .await
+                .unwrap();
             assert_eq!(keys, 1, "nothing is left of a collection whose first items are gone");
         });
     }

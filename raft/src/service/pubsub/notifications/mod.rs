@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use steadfast_codec::types::{GroupId, ShardId};
 use steadfast_codec::{ByteSource, DecodeError, limits};
-use steadfast_state::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
+use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{PubSubBroker, SubscriptionKind};
@@ -192,12 +192,14 @@ impl PubSubBroker {
             return;
         }
         let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
+        let db = event.key.db().to_string();
+        let channel = |prefix, name: &[u8]| [prefix, db.as_bytes(), DB_SUFFIX, name].concat();
         for (_, name) in names::notifications_for(event).filter(|(class, _)| flags.has_flag(*class)) {
             if flags.has_flag(b'K') {
-                self.deliver_locally(SubscriptionKind::Channel, &[KEYSPACE_PREFIX, key].concat(), name.as_bytes());
+                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYSPACE_PREFIX, key), name.as_bytes());
             }
             if flags.has_flag(b'E') {
-                self.deliver_locally(SubscriptionKind::Channel, &[KEYEVENT_PREFIX, name.as_bytes()].concat(), key);
+                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYEVENT_PREFIX, name.as_bytes()), key);
             }
         }
     }

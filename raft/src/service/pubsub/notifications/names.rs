@@ -19,6 +19,7 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = Keyspa
             ]
         }
         KeyEffect::Deleted if operation.starts_with("RENAME") => single_notification(b'g', "rename_from"),
+        KeyEffect::Deleted if operation == "MOVE" => single_notification(b'g', "move_from"),
         KeyEffect::Deleted => single_notification(b'g', "del"),
         KeyEffect::Evicted => single_notification(b'e', "evicted"),
         KeyEffect::Expired if operation != FIELD_EXPIRY => single_notification(b'x', "expired"),
@@ -42,6 +43,7 @@ fn notification_for_command(operation: &str, new_deadline: bool) -> Option<Keysp
         "GETEX" if !new_deadline => (b'g', "persist"),
         "GETEX" | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" => (b'g', "expire"),
         "RENAME" | "RENAMENX" => (b'g', "rename_to"),
+        "MOVE" => (b'g', "move_to"),
         "COPY" => (b'g', "copy_to"),
         "RESTORE" | "XLOAD" => (b'g', "restore"),
         "LPUSHX" => (b'l', "lpush"),

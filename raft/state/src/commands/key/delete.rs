@@ -19,7 +19,7 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
     keys: KeySpec::NONE,
     cost: CommandCost::UNBOUNDED,
     handler: CommandHandler::Write(|args| {
-        let prefix = args.next_bytes()?.clone();
+        let (db, prefix) = (args.db(), args.next_bytes()?.clone());
         let count = usize::try_from(args.next_integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
         let takes_all = match args.next_word_uppercased().as_deref() {
             None => false,
@@ -32,9 +32,9 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
         Ok(Box::new(move |edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
             check_reply_size(RedisReply::List(vec![RedisReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
-            let (keys, more) = edit.keys_with_prefix(&prefix, count, limits::SCAN_VISITS_MAX);
+            let (keys, more) = edit.keys_with_prefix(db, &prefix, count, limits::SCAN_VISITS_MAX);
             let (deleted, more) = if more && takes_all {
-                (edit.remove_prefix(&prefix), false)
+                (edit.remove_prefix(db, &prefix), false)
             } else {
                 (keys.iter().filter(|key| edit.remove(key)).count(), more)
             };

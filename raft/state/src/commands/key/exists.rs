@@ -21,7 +21,7 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
     }),
 };
 
-/// Counts all keys.
+/// Counts the keys of a database.
 pub const DBSIZE: CommandSpec = CommandSpec {
     name: "DBSIZE",
     synopsis: "",
@@ -29,8 +29,9 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
     cost: CommandCost::KEYS,
-    handler: CommandHandler::Read(|_args| {
-        Ok(Box::new(|view| Ok(RedisReply::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
+    handler: CommandHandler::Read(|args| {
+        let db = args.db();
+        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.len(db)))))
     }),
 };
 
@@ -46,9 +47,9 @@ pub const RANDOMKEY: CommandSpec = CommandSpec {
     keys: KeySpec::NONE,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
-        let number = args.next_integer()?.cast_unsigned();
+        let (db, number) = (args.db(), args.next_integer()?.cast_unsigned());
         Ok(Box::new(move |view| {
-            let key = view.random_key(number).map(|stored| stored.to_key().into_bytes());
+            let key = view.random_key(db, number).map(|stored| stored.to_key().into_bytes());
             Ok(key.map_or(RedisReply::Nil, RedisReply::Bytes))
         }))
     }),

@@ -1,14 +1,16 @@
-//! Moving and copying what is under a key. Both keys are in one slot.
+//! Moving and copying what is under a key. Both keys are in one slot, whatever their databases.
 
 use steadfast_codec::types::Key;
 
-use crate::commands::args::{SYNTAX_ERROR, check_db_index};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
-use crate::entry::call::RedisReply;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
+
+const SAME_KEY: Failure = Failure::invalid_argument("source and destination objects are the same");
 
 pub(crate) const RENAME: CommandSpec = CommandSpec {
     name: "RENAME",
@@ -36,30 +38,70 @@ pub(crate) const RENAMENX: CommandSpec = CommandSpec {
 
 pub(crate) const COPY: CommandSpec = CommandSpec {
     name: "COPY",
-    synopsis: "source destination [DB 0] [REPLACE]",
+    synopsis: "source destination [DB db] [REPLACE]",
     summary: "Copies a key. Overwrites the destination only with REPLACE.",
     category: AclCategory::Keyspace,
     keys: KeySpec::TWO,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Copy(|args| {
-        let (from, to) = (args.next_key()?, args.next_key()?);
-        let mut replace = false;
-        while let Some(option) = args.next_word_uppercased() {
-            match &*option {
-                "REPLACE" => replace = true,
-                "DB" if 0 < args.remaining() => check_db_index(args.next_bytes()?)?,
-                _ => return Err(SYNTAX_ERROR),
-            }
-        }
-        if from == to {
-            return Err(Failure::invalid_argument("source and destination objects are the same"));
-        }
+        let (from, to, replace) = parse_copy(args)?;
         Ok(Box::new(move |edit| {
             let copied = (replace || edit.get(&to).is_none()) && copy_key(edit, &from, &to);
             Ok(RedisReply::Integer(copied.into()))
         }))
     }),
 };
+
+pub(crate) const MOVE: CommandSpec = CommandSpec {
+    name: "MOVE",
+    synopsis: "key db",
+    summary: "Moves a key to another database, unless it exists there.",
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| {
+        let (from, to) = parse_move(args)?;
+        Ok(Box::new(move |edit| {
+            let Some(stored) = edit.get(&from).filter(|_| edit.get(&to).is_none()) else {
+                return Ok(RedisReply::Integer(0));
+            };
+            let (content, deadline) = (stored.content(), stored.deadline());
+            edit.remove(&from);
+            edit.put_content(&to, content, deadline);
+            Ok(RedisReply::Integer(1))
+        }))
+    }),
+};
+
+/// Returns the destination of a `COPY` or `MOVE`, which may be in another database than the call.
+pub(crate) fn destination_key(call: &RedisCall) -> Option<Key> {
+    let operation = CommandSpec::by_number(call.operation)?;
+    let mut args = RedisArgParser::new(operation, call);
+    match operation.name {
+        "COPY" => parse_copy(&mut args).ok().map(|(_, to, _)| to),
+        "MOVE" => parse_move(&mut args).ok().map(|(_, to)| to),
+        _ => None,
+    }
+}
+
+/// Returns the source, the destination, and whether to replace that.
+fn parse_copy(args: &mut RedisArgParser<'_>) -> Result<(Key, Key, bool), Failure> {
+    let (from, mut to, mut replace) = (args.next_key()?, args.next_key()?, false);
+    while let Some(option) = args.next_word_uppercased() {
+        match &*option {
+            "REPLACE" => replace = true,
+            "DB" if 0 < args.remaining() => to = to.in_db(args.next_db()?),
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    if from == to { Err(SAME_KEY) } else { Ok((from, to, replace)) }
+}
+
+fn parse_move(args: &mut RedisArgParser<'_>) -> Result<(Key, Key), Failure> {
+    let from = args.next_key()?;
+    let to = from.clone().in_db(args.next_db()?);
+    if from == to { Err(SAME_KEY) } else { Ok((from, to)) }
+}
 
 fn rename_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
     if edit.get(from).is_none() {

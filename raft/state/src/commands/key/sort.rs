@@ -10,7 +10,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
@@ -167,7 +167,7 @@ impl SortArgs {
         if self.get.is_empty() {
             return vec![Some(item.clone())];
         }
-        self.get.iter().map(|pattern| lookup_pattern(view, pattern, item)).collect()
+        self.get.iter().map(|pattern| lookup_pattern(view, self.key.db(), pattern, item)).collect()
     }
 
     fn sorted_items(&self, view: &KeyspaceReadView<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
@@ -192,7 +192,7 @@ impl SortArgs {
             }
         };
         if !any_order {
-            let weighed = items.into_iter().map(|item| to_sort_item(view, by, alpha, item));
+            let weighed = items.into_iter().map(|item| to_sort_item(view, self.key.db(), by, alpha, item));
             let mut weighed = weighed.collect::<Result<Vec<_>, Failure>>()?;
             weighed.sort_by(|a, b| a.compare(b, alpha, by.is_some()));
             items = weighed.into_iter().map(|it| it.item).collect();
@@ -209,12 +209,13 @@ impl SortArgs {
 
 fn to_sort_item(
     view: &KeyspaceReadView<'_>,
+    db: Database,
     by: Option<&Bytes>,
     alpha: bool,
     item: Bytes,
 ) -> Result<SortItem, Failure> {
     let text = match by {
-        Some(by) => lookup_pattern(view, by, &item),
+        Some(by) => lookup_pattern(view, db, by, &item),
         None => Some(item.clone()),
     };
     let number = match &text {
@@ -238,7 +239,7 @@ impl SortItem {
 }
 
 /// Resolves a pattern for an item, to a value or a hash field.
-fn lookup_pattern(view: &KeyspaceReadView<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
+fn lookup_pattern(view: &KeyspaceReadView<'_>, db: Database, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
     if pattern == SELF_PATTERN {
         return Some(item.clone());
     }
@@ -250,7 +251,7 @@ fn lookup_pattern(view: &KeyspaceReadView<'_>, pattern: &Bytes, item: &Bytes) ->
         None => (behind, None),
     };
     // No key is as long as that.
-    let key = Key::try_from(Bytes::from([before, item, behind].concat())).ok()?;
+    let key = Key::new(db, Bytes::from([before, item, behind].concat())).ok()?;
     match field {
         None => Some(view.get_string(&key).ok()??.value().into_bytes()),
         Some(field) => Some(HashReadView::find(view, &key).ok()??.get(field)?.to_bytes()),

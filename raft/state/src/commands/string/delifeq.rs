@@ -45,7 +45,7 @@ mod tests {
         ] {
             let mut words = command.split(' ');
             let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
-            let call = RedisCall { operation, args: words.map(Into::into).collect() };
+            let call = RedisCall::new(operation, words.map(Into::into).collect());
             let context = CommandLimitsAndSeed::with_default_limits(0);
             let output = run_call(&call, &mut keyspace, &mut AppliedKeyChanges::default(), context);
             assert_eq!(output, expected, "{command}");
