@@ -132,6 +132,7 @@ async fn serve_node(
     let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
     let (data, thread_count) = (config.data.clone(), config.threads);
     let next = bootstrap_hint(&config);
+    let redis_timeout = config.redis_timeout;
     let starting = async {
         let (place, tls) = (data.clone(), tls.clone());
         let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads)).await??;
@@ -158,7 +159,7 @@ async fn serve_node(
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, address)) = bound else { continue };
         let number = socket.local_addr().unwrap_or(address).port();
-        let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory };
+        let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: redis_timeout };
         let port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
         listeners.push(ClientListener::start(socket, port, tls.clone(), node.threads().clone()));
     }

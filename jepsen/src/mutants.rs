@@ -32,7 +32,7 @@ use crate::workload::WorkloadKind;
 use FaultKind::{
     DamagedLog, Kill, OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
 };
-use WorkloadKind::{Bank, Register, Set};
+use WorkloadKind::{Bank, Counter, Register, Set};
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
@@ -67,6 +67,7 @@ pub(crate) struct MutantScenario {
     pub(crate) shards: u32,
     pub(crate) clients: usize,
     pub(crate) settings: &'static [(&'static str, &'static str)],
+    pub(crate) failover: bool,
 }
 
 const fn mutant_scenario(
@@ -77,7 +78,7 @@ const fn mutant_scenario(
 ) -> MutantScenario {
     let expected = MutantExpectation::Caught(by);
     let (duration_s, shards, clients) = (10, 3, DEFAULT_CLIENTS);
-    MutantScenario { mutant, expected, workload, faults, duration_s, shards, clients, settings: &[] }
+    MutantScenario { mutant, expected, workload, faults, duration_s, shards, clients, settings: &[], failover: false }
 }
 
 impl MutantScenario {
@@ -123,6 +124,7 @@ const LEADER_ISOLATED: MutantFaults = MutantFaults::Scripted(5000, &[(500, 3500,
 /// A leader is paused mid-round, with responses in flight, until another is elected; it then sees
 /// those responses and the queued reads at once.
 const LEADER_PAUSED: MutantFaults = MutantFaults::Scripted(3000, &[(500, 1900, Pause, FaultTarget::Leader(1))]);
+const LEADER_KILLED: MutantFaults = MutantFaults::Scripted(4000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
 /// A leader is cut off while the others die and come back at once.
 const VOTERS_RESTART: MutantFaults = MutantFaults::Scripted(
     7000,
@@ -205,6 +207,10 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
     mutant_scenario("cas-before-replication", "linearizable", Register, LEADER_ISOLATED),
     mutant_scenario("cas-before-replication", "bank", Bank, LEADER_ISOLATED),
     mutant_scenario("timeout-as-failure", "set", Set, LEADER_ISOLATED),
+    MutantScenario {
+        failover: true,
+        ..mutant_scenario("blind-resend", "counter", Counter, LEADER_KILLED).with_duration_s(20).with_shards(1)
+    },
     mutant_scenario(
         "wiped-node-returns",
         "old-directory",

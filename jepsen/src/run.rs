@@ -100,6 +100,8 @@ pub(crate) struct TestRunOptions {
     pub(crate) given_or_generated_schedule: Option<FaultSchedule>,
     /// The minimum coverage, in addition to what the options imply.
     pub(crate) minimums: JepsenCoverageMinimums,
+    /// Whether one leader fails at a time, while clients stay with their nodes and wait out elections.
+    pub(crate) failover: bool,
     pub(crate) quiet: bool,
 }
 
@@ -157,6 +159,7 @@ impl TestRunOptions {
             journal_commit_s: None,
             given_or_generated_schedule: None,
             minimums: JepsenCoverageMinimums::default(),
+            failover: false,
             quiet: true,
         }
     }
@@ -167,7 +170,10 @@ impl TestRunOptions {
 
     /// Returns the schedule that was asked for, or draws one.
     fn given_or_generated_schedule(&self, nemeses: &[FaultKind], nodes: u32, shards: u32) -> FaultSchedule {
-        let draw = || FaultSchedule::generate(nemeses, nodes, shards, self.time_ms(), self.seed);
+        let draw = || {
+            let schedule = FaultSchedule::generate(nemeses, nodes, shards, self.time_ms(), self.seed);
+            if self.failover { schedule.aimed_at_single_leaders(shards) } else { schedule }
+        };
         self.given_or_generated_schedule.clone().unwrap_or_else(draw)
     }
 
@@ -198,7 +204,7 @@ impl TestRunOptions {
             minima.leader_changes = minima.leader_changes.max(1);
         }
         let versions = self.protocol == WorkloadProtocol::Http;
-        CheckerSettings { minima, versions, evicts, ..CheckerSettings::default() }
+        CheckerSettings { minima, versions, evicts, failover: self.failover, ..CheckerSettings::default() }
     }
 
     fn to_json(&self) -> serde_json::Value {
@@ -210,6 +216,7 @@ impl TestRunOptions {
             "nodes": self.nodes,
             "shards": self.shards,
             "concurrency": self.concurrency,
+            "failover": self.failover,
             "time_ms": self.time_ms(),
             "seed": self.seed,
             "env": format!("{:?}", self.setup.environment).to_lowercase(),
@@ -247,7 +254,8 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         options.seed,
         options.workload.key_pool(options.shards, options.protocol),
     );
-    let shared = Arc::new(shared.with_workload(options.workload, options.protocol, None));
+    let shared =
+        Arc::new(shared.with_workload(options.workload, options.protocol, None).with_patience(options.failover));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;
     let testbed = NemesisTestbed::new(env, machines.clone(), observer.clone(), options.shards);
     if schedule.fault_kinds().contains(&FaultKind::OldDirectory) {

@@ -58,6 +58,7 @@ mutants! {
     FsyncErrorIgnored "fsync-error-ignored" "a sync that failed is tried again and reported as good"
     CasBeforeReplication "cas-before-replication" "a condition is decided by the leader before replication"
     TimeoutAsFailure "timeout-as-failure" "a write whose outcome is unknown is reported as not applied"
+    BlindResend "blind-resend" "a write whose outcome is unknown is sent again without asking what became of it"
     WipedNodeReturns "wiped-node-returns" "a node that lost its log is taken back under its old id"
     StaleSlotMap "stale-slot-map" "a shard answers for slots that it does not own"
 }

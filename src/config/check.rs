@@ -46,6 +46,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) redis: Option<SocketAddr>,
     /// Where to listen for Redis Cluster clients, if anywhere.
     pub(crate) redis_cluster: Option<SocketAddr>,
+    pub(crate) redis_timeout: RedisTimeout,
     /// Where clients reach this node.
     pub(crate) http_advertise: PeerAddress,
     /// Where peers reach this node.
@@ -65,6 +66,20 @@ pub(crate) struct ValidatedConfig {
     /// How many threads serve shards and connections.
     pub(crate) threads: NonZeroUsize,
     pub(crate) settings: NodeTuning,
+}
+
+/// How long a Redis command waits for its shard, and what its client sees then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RedisTimeout {
+    pub(crate) duration: Duration,
+    /// Job queues reconnect after a lost connection, but exit on an error that they do not know.
+    pub(crate) closes_connection: bool,
+}
+
+impl Default for RedisTimeout {
+    fn default() -> Self {
+        Self { duration: limits::REDIS_TIMEOUT_DEFAULT, closes_connection: false }
+    }
 }
 
 /// How a node speaks TLS. All files are in PEM.
@@ -117,6 +132,7 @@ impl ConfigLayer {
         )?;
         let memory_limit_bytes = limit.into_iter().chain(container_bytes).min();
         let settings = self.validated_node_tuning(memory_limit_bytes)?;
+        let redis_timeout = self.redis_timeout()?;
         let seeds = parse_seeds(&self.seeds.unwrap_or_default())?;
         let zone = self.zone.map(validate_zone).transpose()?;
         let data = self.data.filter(|path| !path.as_os_str().is_empty());
@@ -127,6 +143,7 @@ impl ConfigLayer {
             peer,
             redis: plain,
             redis_cluster,
+            redis_timeout,
             http_advertise,
             peer_advertise,
             seeds,
@@ -138,6 +155,16 @@ impl ConfigLayer {
             threads: thread_count(self.threads)?,
             settings,
         })
+    }
+
+    fn redis_timeout(&self) -> Result<RedisTimeout, ConfigError> {
+        let mut duration = limits::REDIS_TIMEOUT_DEFAULT;
+        if let Some(IntegerSetting(ms)) = self.redis_timeout_ms {
+            check_at_least("redis_timeout_ms", ms, 100, "100 ms")?;
+            check_at_most("redis_timeout_ms", ms, limits::TIMEOUT_MAX.as_secs() * 1000, "30 s")?;
+            duration = Duration::from_millis(ms);
+        }
+        Ok(RedisTimeout { duration, closes_connection: self.redis_close_on_timeout.unwrap_or(false) })
     }
 
     fn tls_settings(&self) -> Result<Option<TlsSettings>, ConfigError> {

@@ -134,6 +134,18 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "count",
         "[threads](operate.md#tuning) for shards and connections; 1 to 64",
     ),
+    setting_without_flag(
+        "redis_timeout_ms",
+        "4000",
+        "milliseconds",
+        "how long a Redis command waits for its shard's quorum; keep it below the clients' own timeout; 100 to 30000",
+    ),
+    setting_without_flag(
+        "redis_close_on_timeout",
+        "false",
+        "true or false",
+        "close a Redis connection [instead of replying](redis.md#failover) that a shard is unavailable or an outcome unknown",
+    ),
     setting_without_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
     setting_without_flag("election_ms_min", "400", "milliseconds", "minimum election timeout; at least 3 heartbeats"),
     setting_without_flag(

@@ -26,7 +26,8 @@ never changes.
 Every flag is also an environment variable and a settings file key: --memory-max 512MiB is
 STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the environment, which
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
-election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB).
+election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
+redis_timeout_ms (4000), redis_close_on_timeout (false).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
 
 SIGTERM transfers leadership and stops the node within 8 seconds; a second one stops it at once.";
@@ -134,6 +135,13 @@ pub(crate) struct ConfigLayer {
     #[arg(long, value_name = "COUNT")]
     pub(crate) threads: Option<IntegerSetting>,
 
+    /// Timeout of a Redis command, in milliseconds.
+    #[arg(skip)]
+    pub(crate) redis_timeout_ms: Option<IntegerSetting>,
+    /// Whether a Redis connection closes when its shard is unavailable.
+    #[arg(skip)]
+    #[serde(default, deserialize_with = "deserialize_bool")]
+    pub(crate) redis_close_on_timeout: Option<bool>,
     /// Milliseconds between a leader's heartbeats.
     #[arg(skip)]
     pub(crate) heartbeat_ms: Option<IntegerSetting>,
@@ -213,6 +221,8 @@ impl ConfigLayer {
             memory_limit: self.memory_limit.or(below.memory_limit),
             memory_max: self.memory_max.or(below.memory_max),
             threads: self.threads.or(below.threads),
+            redis_timeout_ms: self.redis_timeout_ms.or(below.redis_timeout_ms),
+            redis_close_on_timeout: self.redis_close_on_timeout.or(below.redis_close_on_timeout),
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),
             election_ms_max: self.election_ms_max.or(below.election_ms_max),

@@ -138,9 +138,8 @@ impl ShardBatch {
         let lend = |it: &mut PipelinedCall| RedisCall { args: std::mem::take(&mut it.call.args), ..it.call };
         let mut calls: Vec<_> = self.commands.iter_mut().map(lend).collect();
         calls.extend(self.commands[0].overflow.iter().cloned());
-        let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);
         let started = Instant::now();
-        let deadline = started + if is_logged { write } else { read };
+        let deadline = started + port.timeout.duration;
         let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let result = if has_overflow || shares_limits {
             let outputs = Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await;

@@ -24,7 +24,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let held = ConnectionMemory::new(&port.capacity, &port.clients, &client);
-    let mut wire = BufferedRedisConnection::new(stream, Arc::clone(&client), held);
+    let mut wire = BufferedRedisConnection::new(stream, Arc::clone(&client), held, port.timeout.closes_connection);
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
@@ -20,6 +19,7 @@ use super::reply;
 use super::stats::RedisPortStats;
 use super::tracking::table::TrackingTable;
 use crate::access::Authenticator;
+use crate::config::RedisTimeout;
 use crate::listener::{ConnectionLimitPolicy, ConnectionTable};
 use crate::memory::ClientMemoryPools;
 
@@ -33,6 +33,7 @@ pub(crate) struct RedisPortSettings<'a> {
     pub(crate) cluster: Option<HttpToRedisClusterPortOffset>,
     pub(crate) files: Option<u64>,
     pub(crate) memory: &'a ClientMemoryPools,
+    pub(crate) timeout: RedisTimeout,
 }
 
 #[derive(Debug)]
@@ -48,6 +49,7 @@ pub(crate) struct RedisPortState {
     pub(super) wait_queues: Arc<BlockedClientQueues>,
     pub(super) capacity: Arc<RedisPortMemoryBudgets>,
     pub(super) tracking: Arc<TrackingTable>,
+    pub(super) timeout: RedisTimeout,
     pub(super) began: Instant,
     stats: Mutex<RedisPortStats>,
 }
@@ -59,7 +61,7 @@ impl RedisPortState {
         number: u16,
         settings: RedisPortSettings<'_>,
     ) -> Self {
-        let RedisPortSettings { cluster, files, memory } = settings;
+        let RedisPortSettings { cluster, files, memory, timeout } = settings;
         let connections = ConnectionTable::new(files, memory, ConnectionLimitPolicy::Reject(TOO_MANY_CLIENTS));
         let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
         // Cluster clients get redirects.
@@ -72,12 +74,18 @@ impl RedisPortState {
             number,
             clients: Arc::default(),
             connections,
-            wait_queues: BlockedClientQueues::new(node.with_forwarding(route), waits_max),
+            wait_queues: BlockedClientQueues::new(node.with_forwarding(route), waits_max, timeout.duration),
             tracking: TrackingTable::new(&capacity, memory.limit_bytes),
             capacity,
+            timeout,
             began: Instant::now(),
             stats: Mutex::default(),
         }
+    }
+
+    /// Returns the deadline of a command that starts now.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout.duration
     }
 
     pub(super) fn stats(&self) -> MutexGuard<'_, RedisPortStats> {
@@ -102,7 +110,7 @@ impl RedisPortState {
 
     /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.
     pub(super) async fn sync_libraries(&self) -> Result<(), Failure> {
-        let synced = self.node.wait_for_latest_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+        let synced = self.node.wait_for_latest_libraries(self.deadline()).await;
         synced.map_err(|error| self.request_error_to_redis_error(&error, None, false))
     }
 

@@ -35,6 +35,8 @@ pub(super) struct ReplyBuffer {
     /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::unmask_retryable_errors`], and the codes that they stand
     /// for.
     retry_codes: Vec<(usize, &'static str)>,
+    /// Whether a reply has ever said that a shard is unavailable, or that an outcome is unknown.
+    pub(super) has_timed_out: bool,
 }
 
 impl ReplyBuffer {
@@ -106,6 +108,8 @@ impl ReplyBuffer {
     /// Appends an error, with a code that clients do not retry on.
     fn put_error_masking_retryable(&mut self, failure: &Failure) {
         let code = failure.kind().prefix();
+        self.has_timed_out |=
+            failure.kind() == FailureKind::OutcomeUnknown || CLIENT_RETRIED_KINDS.contains(&failure.kind());
         if CLIENT_RETRIED_KINDS.contains(&failure.kind()) {
             self.seal_chunk();
             self.retry_codes.push((self.pieces.len(), code));

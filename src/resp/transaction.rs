@@ -13,7 +13,6 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
-use tokio::time::Instant;
 
 use super::parser::args_memory_bytes;
 use super::port::RedisPortState;
@@ -184,7 +183,7 @@ impl MultiState {
                     "OOM the node has no memory left for watched keys; watch fewer, or try again later",
                 ));
             }
-            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+            let deadline = port.deadline();
             let watched = port.node.read_unchanged_condition(key, deadline).await;
             self.watched.push(watched.map_err(|error| port.request_error_to_redis_error(&error, Some(slot), false))?);
             self.watched_bytes += key_bytes;
@@ -259,7 +258,7 @@ impl MultiState {
         if 1 < slots.len() && !port.node.allows_cross_slot() {
             return Err(CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI"));
         }
-        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+        let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         match node.exec_transaction(watched, calls, deadline).await {
             Ok(Some(mut outputs)) => {

@@ -47,6 +47,7 @@ pub(super) struct BufferedRedisConnection<S> {
     pub(super) read_at: Instant,
     /// Whether reading has ended: the node is stopping, and all replies are sent.
     is_done: bool,
+    closes_on_timeout: bool,
 }
 
 /// Pipelined commands, and the protocol error that follows them, if any.
@@ -57,7 +58,12 @@ pub(super) struct ParsedPipeline {
 }
 
 impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
-    pub(super) fn new(stream: S, client: Arc<RedisClientInfo>, memory: ConnectionMemory) -> Self {
+    pub(super) fn new(
+        stream: S,
+        client: Arc<RedisClientInfo>,
+        memory: ConnectionMemory,
+        closes_on_timeout: bool,
+    ) -> Self {
         Self {
             stream,
             client,
@@ -67,6 +73,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
             has_written: false,
             read_at: Instant::now(),
             is_done: false,
+            closes_on_timeout,
         }
     }
 
@@ -174,6 +181,7 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
     /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
     /// or is disconnected.
     pub(super) async fn send_replies(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
+        self.close_if_timed_out()?;
         while !self.replies.is_empty() {
             let mut sending = pin!(self.replies.write_some(&mut self.stream));
             let mut stalled = Duration::ZERO;
@@ -201,8 +209,14 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
         Ok(())
     }
 
+    /// Ends the connection in place of such an error, if so configured. The rest of its pipeline does not run.
+    fn close_if_timed_out(&self) -> Result<(), RedisClientDisconnected> {
+        if self.closes_on_timeout && self.replies.has_timed_out { Err(RedisClientDisconnected) } else { Ok(()) }
+    }
+
     /// Sends the replies if they are large.
     pub(super) async fn send_if_large(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
+        self.close_if_timed_out()?;
         if SMALL_BYTES < self.replies.len() { self.send_replies(kept).await } else { Ok(()) }
     }
 }

@@ -5,7 +5,6 @@
 //!
 //! A queue of jobs: workers wait for them by `BLPOP`, and the leader dies.
 
-use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -201,30 +200,16 @@ fn check_cluster_redirects(port: u16) {
     assert!((1..50).contains(&moved), "each node leads some: {moved}");
 }
 
-/// An acknowledged write holds, and an unknown outcome is reported as such.
+/// A client of a surviving node sees no error, and each increment counts once.
 fn check_counts_survive_kill(client: &mut RedisTextClient, pid: u32) {
     let pid = Pid::from_raw(i32::try_from(pid).expect("a process")).expect("a process");
-    let (mut counted, mut unknown) = (0, 0);
     for n in 0..600 {
         if n == 200 {
             kill_process(pid, Signal::KILL).expect("it runs");
         }
         // In all shards.
-        let reply = client.run_command(&format!("INCR count{}", n % 12));
-        if reply.starts_with("error UNKNOWN ") {
-            unknown += 1;
-        } else if !reply.starts_with("error ") {
-            counted += 1;
-        }
+        assert_eq!(client.run_command(&format!("INCR count{}", n % 12)), (n / 12 + 1).to_string());
     }
-    let sum = eventually("all shards are led again", || {
-        let all: String = (0..12).map(|n| format!(" count{n}")).collect();
-        let sums = client.run_command(&format!("MGET{all}"));
-        let sums = sums.trim_matches(['[', ']']).split(", ").map(str::parse);
-        sums.collect::<Result<Vec<i32>, _>>().ok().map(|sums| sums.iter().sum::<i32>())
-    });
-    assert!((counted..=counted + unknown).contains(&sum), "{counted} and {unknown}, not {sum}");
-    assert!(400 < counted, "{counted}");
 }
 
 /// Every type and form that Redis 7 saves: see `fixtures/make`.
@@ -270,14 +255,6 @@ fn import_from_redis_keeps_ttls() {
 /// Jobs of each producer.
 const JOBS: usize = 300;
 
-/// The outcomes of pushes or pops.
-#[derive(Default)]
-struct JobOutcomes {
-    certain: Vec<String>,
-    /// Jobs with an unknown outcome; for a pop the name is unknown too.
-    unknown: Vec<String>,
-}
-
 #[test]
 fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
     let mut dev = DevProcess::start(&[]);
@@ -294,7 +271,7 @@ fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
     eventually("it waits", || client.run_command("INFO clients").contains("blocked_clients:1").then_some(()));
 
     let is_over = AtomicBool::new(false);
-    let (pushed, popped) = thread::scope(|scope| {
+    let mut done = thread::scope(|scope| {
         let workers: Vec<_> = (0..8)
             .map(|n| (ports[n % 2], &is_over))
             .map(|(port, is_over)| scope.spawn(move || consume_jobs(port, is_over)))
@@ -303,26 +280,20 @@ fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
             .map(|n| (n, ports[n]))
             .map(|(n, port)| scope.spawn(move || produce_jobs(port, n, (n == 0).then_some(pid))))
             .collect();
-        let pushed: Vec<JobOutcomes> = producers.into_iter().map(|it| it.join().expect("no panic")).collect();
+        let pushed: Vec<_> = producers.into_iter().map(|it| it.join()).collect();
         is_over.store(true, Ordering::Relaxed);
-        let popped: Vec<JobOutcomes> = workers.into_iter().map(|it| it.join().expect("no panic")).collect();
-        (pushed, popped)
+        assert!(pushed.iter().all(Result::is_ok));
+        workers.into_iter().flat_map(|it| it.join().expect("no panic")).collect::<Vec<_>>()
     });
 
     assert_eq!(client.run_command("RPUSH {jobs}later x"), "1");
     assert_eq!(patient.read_reply(), "[{jobs}later, x]");
     assert_eq!(client.run_command("LLEN {jobs}"), "0", "workers left when there was nothing");
 
-    let lost_max: usize = popped.iter().map(|told| told.unknown.len()).sum();
-    let done: Vec<&String> = popped.iter().flat_map(|told| &told.certain).collect();
-    let once: BTreeSet<&String> = done.iter().copied().collect();
-    assert_eq!(once.len(), done.len(), "a job was done twice");
-    let certain: BTreeSet<&String> = pushed.iter().flat_map(|told| &told.certain).collect();
-    let possible: BTreeSet<&String> = pushed.iter().flat_map(|told| &told.unknown).collect();
-    assert!(once.iter().all(|job| certain.contains(job) || possible.contains(job)));
-    let lost = certain.difference(&once).count();
-    assert!(lost <= lost_max, "{lost} jobs are lost, and {lost_max} pops were unknown");
-    assert!(JOBS < done.len(), "{}", done.len());
+    let mut pushed: Vec<_> = (0..2 * JOBS).map(|n| format!("{}-{}", n / JOBS, n % JOBS)).collect();
+    pushed.sort();
+    done.sort();
+    assert_eq!(done, pushed);
 }
 
 /// Returns the number of the node that leads a key.
@@ -337,35 +308,30 @@ fn leader_of_key(base_port: u16, key: &str) -> u16 {
 }
 
 /// Pushes jobs, and kills a process half way.
-fn produce_jobs(port: u16, number: usize, kills: Option<Pid>) -> JobOutcomes {
-    let (mut client, mut told) = (RedisTextClient::connect(port), JobOutcomes::default());
+fn produce_jobs(port: u16, number: usize, kills: Option<Pid>) {
+    let mut client = RedisTextClient::connect(port);
     for n in 0..JOBS {
         if let Some(pid) = kills.filter(|_| n == JOBS / 2) {
             kill_process(pid, Signal::KILL).expect("it runs");
         }
-        let job = format!("{number}-{n}");
-        let reply = client.run_command(&format!("RPUSH {{jobs}} {job}"));
-        if reply.starts_with("error UNKNOWN ") {
-            told.unknown.push(job);
-        } else if !reply.starts_with("error ") {
-            told.certain.push(job);
-        }
+        let reply = client.run_command(&format!("RPUSH {{jobs}} {number}-{n}"));
+        assert!(!reply.starts_with("error "), "{reply}");
     }
-    told
 }
 
 /// Takes jobs until there are no more.
-fn consume_jobs(port: u16, is_over: &AtomicBool) -> JobOutcomes {
-    let (mut client, mut told) = (RedisTextClient::connect(port), JobOutcomes::default());
+fn consume_jobs(port: u16, is_over: &AtomicBool) -> Vec<String> {
+    let (mut client, mut jobs) = (RedisTextClient::connect(port), Vec::new());
     loop {
         let was_over = is_over.load(Ordering::Relaxed);
         let reply = client.run_command("BLPOP {jobs} 0.5");
         if let Some(job) = reply.strip_prefix("[{jobs}, ") {
-            told.certain.push(job.trim_end_matches(']').to_owned());
-        } else if reply.starts_with("error UNKNOWN ") {
-            told.unknown.push(reply);
-        } else if reply == "nil" && was_over {
-            return told;
+            jobs.push(job.trim_end_matches(']').to_owned());
+            continue;
+        }
+        assert_eq!(reply, "nil");
+        if was_over {
+            return jobs;
         }
     }
 }

@@ -14,6 +14,7 @@
 //!   bank           no money is made or lost, and each read of a bank is a snapshot
 //!   append         appends and reads of a list are linearizable
 //!   queue          each item is delivered once and in order, unless a pop had an unknown outcome
+//!   failover       a client of a surviving node learns the outcome of each write
 //!   replicas       those of a shard that applied the same entries have the same state
 //!   liveness       after the last heal, every shard serves again
 //!   coverage       enough operations and effective faults for a pass to mean anything
@@ -41,6 +42,7 @@ use crate::history::{HistoryValue as Seen, JepsenClientOperation, JepsenOpFuncti
 mod bank;
 mod counter;
 pub(crate) mod coverage;
+mod failover;
 mod linearizable;
 mod lists;
 mod op;
@@ -139,6 +141,8 @@ pub struct CheckerSettings {
     pub(crate) versions: bool,
     /// Whether the cluster evicts, so any key may vanish at any time.
     pub(crate) evicts: bool,
+    /// Whether one node failed at a time, and clients waited out elections.
+    pub(crate) failover: bool,
     pub(crate) minima: JepsenCoverageMinimums,
 }
 
@@ -151,6 +155,7 @@ impl Default for CheckerSettings {
             patience_ms: 30_000,
             versions: true,
             evicts: false,
+            failover: false,
             minima: JepsenCoverageMinimums::default(),
         }
     }
@@ -195,6 +200,7 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
     findings.extend(check_banks(history));
     findings.extend(lists::check_append_lists(history));
     findings.extend(lists::check_queues(history));
+    findings.extend(settings.failover.then(|| failover::check_failovers(history)));
     findings.extend(check_replica_agreement(history));
     findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));
     findings.push(check_coverage(history, &settings.minima));

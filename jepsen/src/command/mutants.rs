@@ -74,6 +74,7 @@ impl MutantScenario {
             nodes: NODES,
             shards: self.shards,
             concurrency: self.clients,
+            failover: self.failover,
             time: Duration::from_secs(self.duration_s),
             environment: environment.map(|(name, value)| (name.into(), value.into())).collect(),
             fault_free_start: FAULT_FREE_START,

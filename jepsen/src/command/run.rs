@@ -26,7 +26,7 @@ everything back, and checks the client history.
 Examples:
   steadfast jepsen run --workload register --nemesis kill,partition,pause --time 60s --seed 1
   sudo steadfast jepsen run --workload set --nemesis power-cut,power-cut-all
-  steadfast jepsen run --protocol redis --workload counter
+  steadfast jepsen run --protocol redis --workload counter --failover
   steadfast jepsen run --schedule jepsen-runs/register-1-1/schedule.json
   steadfast jepsen run --endpoint http://db1.example:7301 --time 30s     an existing cluster, without faults
   steadfast jepsen run --endpoint http://db1.example:7301 --token-file ./token     with authentication
@@ -57,6 +57,11 @@ pub struct JepsenRunCliArgs {
     /// --endpoint, which supports only transfer]
     #[arg(long, value_name = "NAMES", value_parser = parse_fault_kinds)]
     nemesis: Option<FaultKindList>,
+
+    /// Kill or pause one leader at a time, and require that clients of the other nodes learn the outcome of
+    /// every write
+    #[arg(long)]
+    failover: bool,
 
     /// Number of nodes, 3 to 9; the `membership` nemesis adds two spare machines
     #[arg(long, value_name = "COUNT", default_value = "3", value_parser = clap::value_parser!(u32).range(3..=9))]
@@ -164,6 +169,7 @@ impl JepsenRunCliArgs {
         let nemeses = match (&given_or_generated_schedule, &self.nemesis) {
             (Some(given_or_generated_schedule), _) => given_or_generated_schedule.fault_kinds(),
             (None, Some(FaultKindList(nemeses))) => nemeses.clone(),
+            (None, None) if ours && self.failover => vec![FaultKind::Kill, FaultKind::Pause],
             (None, None) if ours => vec![FaultKind::Kill, FaultKind::Partition, FaultKind::Pause],
             (None, None) => Vec::new(),
         };
@@ -173,6 +179,10 @@ impl JepsenRunCliArgs {
                  is broken; what can be asked of them is transfer, or none",
                 other.name()
             ));
+        }
+        let is_single_fault = |nemesis: &FaultKind| matches!(nemesis, FaultKind::Kill | FaultKind::Pause);
+        if self.failover && !(ours && nemeses.iter().all(is_single_fault)) {
+            return Err("--failover goes only with the faults kill and pause, and not with --endpoint".to_owned());
         }
         let still = nemeses.iter().find(|nemesis| nemesis.needs_fixed_membership());
         if let Some(still) = still.filter(|_| nemeses.contains(&FaultKind::Membership)) {
@@ -192,6 +202,7 @@ impl JepsenRunCliArgs {
             time: self.time,
             environment: forwarded_env_vars(),
             journal_commit_s: self.commit,
+            failover: self.failover,
             given_or_generated_schedule,
             ..TestRunOptions::new(setup, self.workload, seed, folder)
         })

@@ -194,6 +194,7 @@ impl JepsenSuiteContext {
             shards: 4,
             concurrency: CONCURRENCY,
             time: cell.time,
+            failover: cell.failover,
             journal_commit_s: Some(300),
             minimums: self.minima.clone(),
             ..TestRunOptions::new(self.setup.clone(), cell.workload, seed, folder)
@@ -238,12 +239,17 @@ struct JepsenScenario {
     protocol: WorkloadProtocol,
     nemeses: Vec<FaultKind>,
     time: Duration,
+    failover: bool,
 }
 
 impl JepsenScenario {
     fn new(workload: WorkloadKind, nemeses: &[FaultKind], seconds: u64) -> Self {
         let (nemeses, time) = (nemeses.to_vec(), Duration::from_secs(seconds));
-        Self { workload, protocol: workload.default_protocol(), nemeses, time }
+        Self { workload, protocol: workload.default_protocol(), nemeses, time, failover: false }
+    }
+
+    fn failover(workload: WorkloadKind, seconds: u64) -> Self {
+        Self { failover: true, ..Self::new(workload, &[FaultKind::Kill, FaultKind::Pause], seconds) }
     }
 
     fn over_redis(self) -> Self {
@@ -259,7 +265,7 @@ impl JepsenScenario {
         for nemesis in &self.nemeses {
             name = name + "-" + nemesis.name();
         }
-        name
+        if self.failover { name + "-failover" } else { name }
     }
 }
 
@@ -302,6 +308,7 @@ impl JepsenSuiteProfile {
                     {
                         cells.push(JepsenScenario::new(workload, &[Kill, Partition, Pause], 60).over_redis());
                     }
+                    cells.push(JepsenScenario::failover(workload, 60));
                     cells.push(JepsenScenario::new(workload, &[Membership, Kill, Partition], 90));
                     cells
                 };

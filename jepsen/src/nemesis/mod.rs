@@ -299,6 +299,15 @@ impl FaultSchedule {
         Self { seed, steps }
     }
 
+    /// Aims each fault at the leader of a data shard, and drops those that would overlap the one before.
+    pub(crate) fn aimed_at_single_leaders(mut self, shards: u32) -> Self {
+        self.steps.dedup_by(|step, before| step.at_ms < before.at_ms + before.lasts_ms + GAP_MS.start);
+        for (step, shard) in self.steps.iter_mut().zip((1..=shards).cycle()) {
+            step.fault.target = FaultTarget::Leader(shard);
+        }
+        self
+    }
+
     fn generate_fault_steps(
         kinds: &[FaultKind],
         (nodes, shards): (u32, u32),

@@ -64,7 +64,7 @@ pub(super) async fn run_bank_client(mut session: WorkloadClient) {
 pub(super) async fn read_all_banks(shared: &Arc<WorkloadContext>) {
     let mut readers = JoinSet::new();
     for node in shared.member_indexes() {
-        let mut session = WorkloadClient::for_final_reads(shared, node, node);
+        let mut session = WorkloadClient::patient(shared, node, node);
         readers.spawn(async move {
             for number in 0..session.shared.keys.total_keys_issued() {
                 let bank = session.shared.key_name(number);

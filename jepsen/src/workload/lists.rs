@@ -36,7 +36,7 @@ pub(super) async fn read_all_lists(workload: WorkloadKind, shared: &Arc<Workload
     let act = if workload == WorkloadKind::Queue { ListWorkloadAction::Pop } else { ListWorkloadAction::Range };
     let mut readers = JoinSet::new();
     for machine in shared.member_indexes() {
-        let mut session = WorkloadClient::for_final_reads(shared, 0, machine);
+        let mut session = WorkloadClient::patient(shared, 0, machine);
         readers.spawn(async move {
             for number in 0..session.shared.keys.total_keys_issued() {
                 let (key, mut failures) = (session.shared.key_name(number), 0);

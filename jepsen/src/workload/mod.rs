@@ -226,6 +226,8 @@ pub(crate) struct WorkloadContext {
     values: AtomicU64,
     /// The minimum size of a value.
     value_bytes: usize,
+    /// Whether each client stays with one node, and waits out an election.
+    is_patient: bool,
     keys: RotatingKeyPool,
 }
 
@@ -250,6 +252,7 @@ impl WorkloadContext {
             processes: AtomicU64::new(0),
             values: AtomicU64::new(1),
             value_bytes: 0,
+            is_patient: false,
             keys,
         }
     }
@@ -261,6 +264,10 @@ impl WorkloadContext {
         token: Option<Token>,
     ) -> Self {
         Self { protocol, token, value_bytes: workload.value_bytes_min(), ..self }
+    }
+
+    pub(crate) fn with_patience(self, is_patient: bool) -> Self {
+        Self { is_patient, ..self }
     }
 
     /// Returns the indexes of the machines known to be cluster members.

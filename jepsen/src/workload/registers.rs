@@ -111,7 +111,7 @@ pub(super) async fn read_all_registers(workload: WorkloadKind, shared: &Arc<Work
     let mut readers = JoinSet::new();
     for machine in shared.member_indexes() {
         for reader in 0..FINAL_READERS {
-            let mut session = WorkloadClient::for_final_reads(shared, reader, machine);
+            let mut session = WorkloadClient::patient(shared, reader, machine);
             readers.spawn(async move {
                 let used = session.shared.keys.total_keys_issued();
                 for number in (reader as u64..used).step_by(FINAL_READERS) {

@@ -49,6 +49,9 @@ enum WorkloadNodeChoice {
 impl WorkloadClient {
     /// Returns the client with this number. The three routes are assigned round-robin.
     pub(super) fn new(shared: &Arc<WorkloadContext>, number: usize) -> Self {
+        if shared.is_patient {
+            return Self::patient(shared, number, number % shared.machines.len());
+        }
         let route = match number % 3 {
             0 => WorkloadNodeChoice::Any,
             1 => WorkloadNodeChoice::Fixed(number / 3 % shared.machines.len()),
@@ -61,7 +64,7 @@ impl WorkloadClient {
     }
 
     /// Returns a client for one node, with a long timeout.
-    pub(super) fn for_final_reads(shared: &Arc<WorkloadContext>, number: usize, machine: usize) -> Self {
+    pub(super) fn patient(shared: &Arc<WorkloadContext>, number: usize, machine: usize) -> Self {
         Self::with_route(shared, number, WorkloadNodeChoice::Fixed(machine), super::FINAL_READ_TIMEOUT)
     }
 

@@ -72,7 +72,7 @@ async fn list_all_pages(session: &mut WorkloadClient, limit: u32, attempts: usiz
 /// Reads the whole set through every node.
 pub(super) async fn read_whole_set(shared: &Arc<WorkloadContext>) {
     for machine in shared.member_indexes() {
-        let mut session = WorkloadClient::for_final_reads(shared, machine, machine);
+        let mut session = WorkloadClient::patient(shared, machine, machine);
         if !session.may_list_keys() || !list_all_pages(&mut session, PAGE_MAX, FINAL_READ_ATTEMPTS).await {
             read_set_one_key_per_element(shared, machine).await;
         }
@@ -87,7 +87,7 @@ async fn read_set_one_key_per_element(shared: &Arc<WorkloadContext>, machine: us
     let begun = shared.recorder.invoke(Invocation { process, function, key: None, request });
     let mut readers = JoinSet::new();
     for reader in 0..FINAL_READERS as u64 {
-        let mut session = WorkloadClient::for_final_reads(shared, machine, machine);
+        let mut session = WorkloadClient::patient(shared, machine, machine);
         let mine: Vec<_> = (reader..elements).step_by(FINAL_READERS).collect();
         readers.spawn(async move {
             let mut found = Vec::new();

@@ -115,6 +115,8 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 pub const PROPOSALS_INFLIGHT_MAX: usize = 8_192;
 /// Most bytes of such commands.
 pub const PROPOSALS_INFLIGHT_BYTES_MAX: usize = 64 << 20;
+/// Most bytes of results that a replica keeps for nodes that may not have received them, besides the newest.
+pub const OUTCOMES_BYTES_MAX: usize = 16 << 20;
 /// Longest time that a shard waits for clients that just got a reply, so that their next commands share its entry.
 pub const ROUND_WAIT_MAX: Duration = Duration::from_millis(2);
 /// It waits at most 1/N of the last entry's latency, within the precision of a millisecond timer.
@@ -365,6 +367,8 @@ pub const SIM_BACKLOG_MAX: usize = 256;
 /// Longest timeout that a request may set.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 pub const WRITE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// The timeout of a command on the Redis ports. Its error must arrive before redis-py and go-redis resend, after 5 s.
+pub const REDIS_TIMEOUT_DEFAULT: Duration = Duration::from_secs(4);
 pub const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 

@@ -6,7 +6,8 @@ use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 use steadfast_codec::DecodeError;
 use steadfast_codec::types::{LogPosition, LogTime};
-use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
+use steadfast_state::entry::tag::{TaggedCommand, decode_tagged_entry};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::release::CommandTooNewError;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
@@ -27,6 +28,7 @@ pub struct AppliedReplicaState {
 pub(super) struct CommittedEntry {
     id: RaftLogId,
     change: CommittedPayload,
+    pub(super) tags: Vec<TaggedCommand>,
 }
 
 #[derive(Debug)]
@@ -65,20 +67,22 @@ impl CommittedEntry {
         payload: RaftPayload,
         stamp: Option<LogTime>,
     ) -> Result<Self, UnreadableEntryError> {
+        let mut tags = Vec::new();
         let change = match payload {
             EntryPayload::Blank => CommittedPayload::Blank,
             EntryPayload::Membership(membership) => {
                 CommittedPayload::Membership(StoredMembership::new(Some(id), membership))
             }
             EntryPayload::Normal(EncodedEntry(bytes)) => {
-                let entry = codec::decode_entry(&bytes)
+                let entry;
+                (tags, entry) = decode_tagged_entry(bytes)
                     .map_err(|error| UnreadableEntryError::Malformed(to_log_position(&id), error))?;
                 let supported = entry.commands.iter().try_for_each(LogCommand::check_supported);
                 supported.map_err(|error| UnreadableEntryError::Unsupported(to_log_position(&id), error))?;
                 CommittedPayload::State(TimestampedLogCommands { stamp: stamp.unwrap_or(entry.stamp), ..entry })
             }
         };
-        Ok(Self { id, change })
+        Ok(Self { id, change, tags })
     }
 
     pub(super) fn position(&self) -> LogPosition {

@@ -13,12 +13,14 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision};
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
 use tokio::sync::Notify;
 
 use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
 use super::counts;
 use super::history::{ShardEventHistory, WatchEventCursor};
+use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
 use super::snapshots::ShardSnapshots;
 use super::snapshots::compaction::SnapshotQueue;
@@ -42,6 +44,7 @@ pub(crate) struct SharedReplicaState {
     /// The node's total memory usage.
     pub(super) capacity: NodeMemoryCapacity,
     recency: Mutex<KeyRecencyTable>,
+    outcomes: Mutex<WriteOutcomes>,
     evicted: AtomicU64,
     expired: AtomicU64,
     applied: watch::LatestValueSender<ApplyProgress>,
@@ -79,6 +82,8 @@ impl SharedReplicaState {
     ) -> Self {
         let bytes = content.state.bytes();
         capacity.update_usage(0, bytes);
+        let mut outcomes = WriteOutcomes::default();
+        outcomes.skip_to(content.position);
         Self {
             group,
             applied: watch::LatestValueSender::new(ApplyProgress::from_content(&content)),
@@ -91,6 +96,7 @@ impl SharedReplicaState {
             bytes: AtomicU64::new(bytes),
             capacity,
             recency: Mutex::default(),
+            outcomes: Mutex::new(outcomes),
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             halted: OnceLock::new(),
@@ -124,6 +130,10 @@ impl SharedReplicaState {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn applied_position(&self) -> Option<LogPosition> {
+        self.applied.borrow().position
+    }
+
     pub(crate) fn watch_progress(&self) -> watch::LatestValueReceiver<ApplyProgress> {
         self.applied.subscribe()
     }
@@ -148,6 +158,16 @@ impl SharedReplicaState {
 
     pub(super) fn lock_recency(&self) -> MutexGuard<'_, KeyRecencyTable> {
         self.recency.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn lock_outcomes(&self) -> MutexGuard<'_, WriteOutcomes> {
+        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn record_outcomes(&self, committed: &CommittedEntry, replies: &[LogCommandReply]) {
+        if !committed.tags.is_empty() {
+            self.lock_outcomes().record(&committed.tags, replies);
+        }
     }
 
     /// Tells waiters, watchers and counters what an entry has changed, once readers can see `content`.
@@ -193,6 +213,7 @@ impl SharedReplicaState {
     fn replace_content(&self, content: AppliedReplicaState) -> AppliedReplicaState {
         let progress = ApplyProgress::from_content(&content);
         self.set_state_bytes(content.state.bytes());
+        self.lock_outcomes().skip_to(content.position);
         let before = std::mem::replace(&mut *self.write_content(), content);
         self.publish_progress(progress);
         self.waits.wake_all();

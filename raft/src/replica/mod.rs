@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -43,6 +43,7 @@ pub mod machine;
 pub mod membership;
 pub mod namespaces;
 pub mod network;
+pub mod outcomes;
 pub mod read;
 mod recency;
 pub mod response;
@@ -65,6 +66,7 @@ use self::election::campaign::RestartElectionGuard;
 use self::log::RaftLogStore;
 use self::machine::{ApplyProgress, SharedReplicaState, StateMachineAdapter};
 use self::network::ReplicaNetwork;
+use self::outcomes::WriteOutcomes;
 use self::read::coalesce::{SharedReplyRequester, coalescing_channel};
 use self::read::lease::{LeaderLeaseChecker, SuspendDetector};
 use self::read::linearizable::PendingReadQueue;
@@ -315,6 +317,10 @@ impl Shard {
         self.inner.replica.read_content()
     }
 
+    pub(crate) fn write_outcomes(&self) -> MutexGuard<'_, WriteOutcomes> {
+        self.inner.replica.lock_outcomes()
+    }
+
     /// Returns the bytes that the state here counts, as of the last batch applied.
     pub(crate) fn state_bytes(&self) -> u64 {
         self.inner.replica.state_bytes()
@@ -397,7 +403,7 @@ impl Shard {
         runtime::reap_tasks_returning_panic(&mut self.lock_tasks())
     }
 
-    fn lock_tasks(&self) -> std::sync::MutexGuard<'_, Vec<Task<()>>> {
+    fn lock_tasks(&self) -> MutexGuard<'_, Vec<Task<()>>> {
         self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,8 +13,10 @@ use tokio::time::Instant;
 use super::RequestRouter;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, request_tag};
+use super::leader::LeaderQuery;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
+use super::resend::{OutcomeQuery, TaggedWrite};
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::ReadConsistency;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
@@ -28,6 +30,9 @@ pub(super) enum ForwardedRequest {
     Change(ShardAdminCommandRequest),
     Scan(ShardKeyScanRequest),
     MapVersion,
+    Tagged(TaggedWrite<WriteRequest>),
+    Outcome(OutcomeQuery),
+    Leader(LeaderQuery),
 }
 
 impl ForwardedRequest {
@@ -51,6 +56,12 @@ impl ForwardedRequest {
                 (shard, LogCommand::Write(request)) => Self::Keyless(KeylessWriteRequest { shard, request }),
                 (shard, command) => Self::Change(ShardAdminCommandRequest { shard, command }),
             },
+            request_tag::TAGGED_WRITE => match (input.read()?, decode_known_command(&mut input)?) {
+                ((shard, tag), LogCommand::Write(request)) => Self::Tagged(TaggedWrite { shard, tag, request }),
+                _ => return Err(wrong_kind),
+            },
+            request_tag::OUTCOME => Self::Outcome(input.read()?),
+            request_tag::LEADER => Self::Leader(LeaderQuery(input.read()?)),
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
                 let (shard, is_stale) = (input.read()?, tag == request_tag::REQUEST_STALE_SCAN);
@@ -68,6 +79,9 @@ impl ForwardedRequest {
             Self::Get(_) | Self::Calls(_) | Self::Write(_) => None,
             Self::Keyless(KeylessWriteRequest { shard, .. })
             | Self::Change(ShardAdminCommandRequest { shard, .. })
+            | Self::Tagged(TaggedWrite { shard, .. })
+            | Self::Outcome(OutcomeQuery { shard, .. })
+            | Self::Leader(LeaderQuery(shard))
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
             Self::MapVersion => Some(ShardId::META),
         }
@@ -98,6 +112,11 @@ impl RequestRouter {
             ForwardedRequest::Keyless(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Change(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Scan(it) => self.serve_and_encode(group, it, deadline).await,
+            ForwardedRequest::Tagged(TaggedWrite { shard, tag, request }) => {
+                self.serve_and_encode(group, &TaggedWrite { shard: *shard, tag: *tag, request }, deadline).await
+            }
+            ForwardedRequest::Outcome(it) => self.serve_and_encode(group, it, deadline).await,
+            ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
         })
     }

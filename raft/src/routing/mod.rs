@@ -1,5 +1,5 @@
 //! Request routing. [`RequestRouter::route_and_serve_with_retries`] takes a [request](request::ShardRequest) to the leader of its shard, here
-//! or on a peer. The router keeps no state between requests; [`confirm`] batches the quorum checks of reads.
+//! or on a peer. [`resend`] takes a write across a failover, and [`confirm`] batches the quorum checks of reads.
 //!
 //! This file has the requests to the meta shard. They return once the local table has caught up.
 
@@ -10,7 +10,9 @@ use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
+use self::leader::RemoteLeaders;
 use self::read::ClusterMapVersionRequest;
+use self::resend::PendingWrites;
 use self::write::ShardAdminCommandRequest;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use crate::node::context::NodeContext;
@@ -20,8 +22,10 @@ use crate::node::replicas::LocalReplicas;
 pub(crate) mod confirm;
 pub(crate) mod forward;
 mod incoming;
+mod leader;
 pub(crate) mod read;
 pub(crate) mod request;
+pub(crate) mod resend;
 mod router;
 pub(crate) mod write;
 
@@ -32,11 +36,14 @@ pub(crate) struct RequestRouter {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     leaders: Arc<LeaderBalancer>,
+    remote_leaders: RemoteLeaders,
+    pending_writes: PendingWrites,
 }
 
 impl RequestRouter {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
-        Self { ctx, replicas, leaders }
+        let pending_writes = PendingWrites::new(ctx.directory.current_boot());
+        Self { ctx, replicas, leaders, remote_leaders: RemoteLeaders::default(), pending_writes }
     }
 
     /// Waits until this node's map is at least what the meta shard had when this was called.

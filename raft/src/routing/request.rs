@@ -1,19 +1,21 @@
 //! What the router needs to know of a request.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{NodeId, ShardId, Slot};
+use steadfast_codec::types::{GroupId, NodeId, ShardId, Slot};
 use steadfast_codec::{ByteSink, DecodeError};
 use tokio::time::Instant;
 
 use super::RequestRouter;
-use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
+use crate::node::api::{ForwardingMode, RequestError, RequestRefusal, UnknownOutcomeCause};
+use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 
 /// Something that is asked of one shard, with a response of its own type.
-pub(crate) trait ShardRequest: Send + Sync {
+pub(crate) trait ShardRequest: Send + Sync + Sized {
     type Response: Send;
 
     fn destination(&self) -> ShardDestination;
@@ -21,9 +23,23 @@ pub(crate) trait ShardRequest: Send + Sync {
     /// A read-only request may be resent whatever its outcome.
     fn is_read_only(&self) -> bool;
 
+    /// Whether its sender may stop waiting for a node that no longer leads, without losing the outcome.
+    fn can_be_abandoned(&self) -> bool {
+        self.is_read_only()
+    }
+
     /// Whether any replica may serve it, not the leader's alone.
     fn allows_any_replica(&self) -> bool {
         false
+    }
+
+    /// Tries it once, here or at a peer.
+    fn attempt(
+        &self,
+        router: &RequestRouter,
+        attempt: Attempt<'_>,
+    ) -> impl Future<Output = AttemptResult<Self::Response>> + Send {
+        router.attempt(self, attempt)
     }
 
     /// Serves it with the local replica.
@@ -64,6 +80,31 @@ pub(crate) trait ShardRequest: Send + Sync {
 pub(crate) enum ShardDestination {
     OwnerOf(Slot),
     Shard(ShardId),
+}
+
+/// Where a request goes, as of one attempt.
+pub(crate) struct ResolvedShardAndLocalReplica {
+    pub(super) table: Arc<RoutingTable>,
+    /// The shard; `None` while the map is not known.
+    pub(crate) shard: Option<ShardId>,
+    pub(crate) local_replica: Option<Shard>,
+}
+
+impl ResolvedShardAndLocalReplica {
+    pub(super) fn group(&self) -> Option<GroupId> {
+        Some(self.table.shard_record(self.shard?)?.group)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt<'a> {
+    pub(super) target: &'a ResolvedShardAndLocalReplica,
+    pub(super) route: ForwardingMode,
+    /// Who is said to lead. Only a node without a replica needs that.
+    pub(super) leader_hint: Option<NodeId>,
+    /// How many attempts came before.
+    pub(super) tries: usize,
+    pub(super) deadline: Instant,
 }
 
 /// The result of asking one replica.

@@ -16,7 +16,6 @@
 //! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
 //! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
@@ -25,9 +24,10 @@ use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::forward;
-use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use super::request::{
+    Attempt, AttemptResult, ResolvedShardAndLocalReplica, ServeAttemptError, ShardDestination, ShardRequest,
+};
 use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
-use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::transport::frame::PeerRequestKind;
@@ -40,6 +40,8 @@ const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(1);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(50);
 /// Extra wait for a forwarded request: the leader's verdict at the deadline beats a timeout.
 const FORWARD_GRACE: Duration = Duration::from_millis(200);
+/// How often a forwarded request checks whether its leader has been replaced: one that hangs keeps its connections.
+const HUNG_LEADER_POLL: Duration = Duration::from_millis(50);
 /// How long a write waits for a leader with a full disk to hand over: there may be no successor.
 const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -48,14 +50,6 @@ const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 struct DiskFullLeaders {
     nodes: Vec<NodeId>,
     since: Option<Instant>,
-}
-
-/// Where a request goes, as of one attempt.
-pub(crate) struct ResolvedShardAndLocalReplica {
-    table: Arc<RoutingTable>,
-    /// The shard; `None` while the map is not known.
-    pub(crate) shard: Option<ShardId>,
-    pub(crate) local_replica: Option<Shard>,
 }
 
 impl RequestRouter {
@@ -70,21 +64,12 @@ impl RequestRouter {
         let mut full = DiskFullLeaders::default();
         loop {
             let target = self.resolve_target(request.destination());
-            let attempt = match (&target.local_replica, route) {
-                (Some(shard), _) if request.allows_any_replica() => request.serve(self, shard, deadline).await,
-                (_, ForwardingMode::Redirect | ForwardingMode::Local) => {
-                    self.serve_without_forwarding(&target, request, route, deadline).await
-                }
-                (Some(shard), ForwardingMode::Proxy) => self.serve_at_known_leader(shard, request, deadline).await,
-                (None, ForwardingMode::Proxy) => {
-                    self.check_has_map_and_not_stopping(&target).map_err(RequestError::NotApplied)?;
-                    let node = self.pick_forward_node(&target, told, tries);
-                    self.serve_via_node(&target, node, request, deadline).await
-                }
-            };
-            let leader = match attempt {
+            let attempt = Attempt { target: &target, route, leader_hint: told, tries, deadline };
+            let leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
-                Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_read_only() => None,
+                Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_read_only() => {
+                    target.group().and_then(|group| self.remote_leaders.recent_leader(group))
+                }
                 Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::DiskFull { node })))
                     if Instant::now() + RETRY_BACKOFF_MAX < deadline
                         && self.should_await_disk_full_handoff(&target, node, &mut full) =>
@@ -169,17 +154,29 @@ impl RequestRouter {
         }
     }
 
-    async fn serve_at_known_leader<R: ShardRequest>(
+    /// Tries a request once, here or at a peer.
+    pub(super) async fn attempt<R: ShardRequest>(
         &self,
-        shard: &Shard,
         request: &R,
-        deadline: Instant,
+        attempt: Attempt<'_>,
     ) -> AttemptResult<R::Response> {
-        match shard.leadership().leader {
-            Some(leader) if leader == shard.replica_id() => request.serve(self, shard, deadline).await,
-            Some(leader) => self.forward_to_node(shard.group(), leader.node(), request, deadline).await,
-            None => Err(ServeAttemptError::Retry(None)),
-        }
+        let Attempt { target, route, deadline, .. } = attempt;
+        let destination = match (&target.local_replica, route) {
+            (Some(shard), _) if request.allows_any_replica() => return request.serve(self, shard, deadline).await,
+            (_, ForwardingMode::Redirect | ForwardingMode::Local) => {
+                return self.serve_without_forwarding(target, request, route, deadline).await;
+            }
+            (Some(shard), ForwardingMode::Proxy) => match shard.leadership().leader {
+                Some(leader) if leader == shard.replica_id() => return request.serve(self, shard, deadline).await,
+                leader => leader.map(|leader| (shard.group(), leader.node())),
+            },
+            (None, ForwardingMode::Proxy) => {
+                self.check_has_map_and_not_stopping(target)?;
+                self.pick_forward_node(attempt)
+            }
+        };
+        let (group, node) = destination.ok_or(ServeAttemptError::Retry(None))?;
+        self.forward_to_node(target, group, node, request, deadline).await
     }
 
     /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
@@ -219,35 +216,18 @@ impl RequestRouter {
         })
     }
 
-    /// Goes to `node`, for a shard without a replica here.
-    async fn serve_via_node<R: ShardRequest>(
-        &self,
-        target: &ResolvedShardAndLocalReplica,
-        node: Option<NodeId>,
-        request: &R,
-        deadline: Instant,
-    ) -> AttemptResult<R::Response> {
-        let record = target.shard.and_then(|shard| target.table.shard_record(shard));
-        match (record, node) {
-            (Some(record), Some(node)) => self.forward_to_node(record.group, node, request, deadline).await,
-            (None, _) | (_, None) => Err(ServeAttemptError::Retry(None)),
-        }
-    }
-
     /// Picks a node for a shard without a local replica: the hinted leader, or else each in turn.
-    fn pick_forward_node(
-        &self,
-        target: &ResolvedShardAndLocalReplica,
-        told: Option<NodeId>,
-        tries: usize,
-    ) -> Option<NodeId> {
-        let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(target.shard?));
-        let told = told.filter(|node| nodes.contains(node));
-        told.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())
+    fn pick_forward_node(&self, Attempt { target, leader_hint, tries, .. }: Attempt<'_>) -> Option<(GroupId, NodeId)> {
+        let group = target.group()?;
+        let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(group.shard));
+        let hint = leader_hint.or_else(|| self.remote_leaders.recent_leader(group).filter(|_| tries == 0));
+        let hint = hint.filter(|node| nodes.contains(node));
+        Some((group, hint.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())?))
     }
 
     async fn forward_to_node<R: ShardRequest>(
         &self,
+        target: &ResolvedShardAndLocalReplica,
         group: GroupId,
         node: NodeId,
         request: &R,
@@ -262,15 +242,26 @@ impl RequestRouter {
         let Ok(waiting) = peer.request(PeerRequestKind::Forward, group, body) else {
             return Err(ServeAttemptError::Retry(None));
         };
-        let answer = match tokio::time::timeout_at(deadline + FORWARD_GRACE, waiting).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(PeerResponseError::Refused(_))) => return Err(ServeAttemptError::Retry(None)),
-            Ok(Err(PeerResponseError::Lost { .. })) => {
-                return Err(UnknownOutcomeCause::ConnectionLost { node }.into());
-            }
-            Err(_elapsed) => {
-                let (shard, waited_ms) = (group.shard, elapsed_ms(started));
-                return Err(UnknownOutcomeCause::Deadline { shard, waited_ms }.into());
+        let mut waiting = std::pin::pin!(waiting);
+        let answer = loop {
+            let until = (deadline + FORWARD_GRACE).min(Instant::now() + HUNG_LEADER_POLL);
+            match tokio::time::timeout_at(until, &mut waiting).await {
+                Ok(Ok(answer)) => break answer,
+                Ok(Err(PeerResponseError::Refused(_))) => return Err(ServeAttemptError::Retry(None)),
+                Ok(Err(PeerResponseError::Lost { .. })) => {
+                    return Err(UnknownOutcomeCause::ConnectionLost { node }.into());
+                }
+                Err(_elapsed) if until == deadline + FORWARD_GRACE => {
+                    let (shard, waited_ms) = (group.shard, elapsed_ms(started));
+                    return Err(UnknownOutcomeCause::Deadline { shard, waited_ms }.into());
+                }
+                Err(_elapsed) if request.can_be_abandoned() => {
+                    let leader = Box::pin(self.find_leader(target, HUNG_LEADER_POLL, deadline)).await;
+                    if leader.is_some_and(|it| it.term.leader.node() != node) {
+                        return Err(UnknownOutcomeCause::LeaderChanged { shard: group.shard }.into());
+                    }
+                }
+                Err(_elapsed) => {}
             }
         };
         match forward::decode_response(request, answer) {

@@ -1,7 +1,7 @@
 //! Requests that go through a shard's log.
 
 use bytes::Bytes;
-use steadfast_codec::types::{ShardId, SlotMapEpoch};
+use steadfast_codec::types::{LeaderTerm, LogTime, Revision, ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::forward::{expect_tag, request_tag, response_tag};
-use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use super::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
 use crate::node::api::{
     FreshnessGuarantee, InflightLimitKind, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
@@ -21,6 +21,7 @@ use crate::node::api::{
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::propose::{AppliedProposal, ProposalError};
+use crate::replica::write::tags::TermTag;
 use crate::wal::{WalFullError, WalReservation};
 
 /// A write that names no key, for a shard as a whole.
@@ -49,13 +50,16 @@ impl ShardRequest for WriteRequest {
         Self::is_read_only(self)
     }
 
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        if self.has_scripts() {
-            return Box::pin(router.propose_write_with_scripts(shard, self, deadline)).await;
+    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
+        if attempt.can_tag() && !self.is_read_only() {
+            router.attempt_tagged(self, attempt).await
+        } else {
+            router.attempt(self, attempt).await
         }
-        let response = router.write(shard, self.clone(), deadline).await?;
-        shard.count_reads_in_write_batch(self, &response.body);
-        Ok(response)
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        router.serve_write(shard, self, None, deadline).await
     }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
@@ -87,8 +91,16 @@ impl ShardRequest for KeylessWriteRequest {
         false
     }
 
+    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
+        if attempt.can_tag() {
+            router.attempt_tagged(&self.request, attempt).await
+        } else {
+            router.attempt(self, attempt).await
+        }
+    }
+
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        router.write(shard, self.request.clone(), deadline).await
+        router.serve_write(shard, &self.request, None, deadline).await
     }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
@@ -117,7 +129,7 @@ impl ShardRequest for ShardAdminCommandRequest {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        match router.propose(shard, self.command.clone(), deadline).await?.reply.result {
+        match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
             LogCommandResult::Owned { epoch } => Ok((epoch, false)),
             LogCommandResult::Meta { version, changed } => Ok((version, changed)),
             LogCommandResult::Write(_) | LogCommandResult::WrongShard { .. } | LogCommandResult::OverLimit(_) => {
@@ -149,33 +161,51 @@ impl ShardRequest for ShardAdminCommandRequest {
 }
 
 impl RequestRouter {
+    /// Serves a write with the replica here.
+    pub(super) async fn serve_write(
+        &self,
+        shard: &Shard,
+        request: &WriteRequest,
+        tag: Option<TermTag>,
+        deadline: Instant,
+    ) -> AttemptResult<ShardResponse<WriteResult>> {
+        if request.has_scripts() {
+            return Box::pin(self.propose_write_with_scripts(shard, request, tag, deadline)).await;
+        }
+        let response = self.write(shard, request.clone(), tag, deadline).await?;
+        shard.count_reads_in_write_batch(request, &response.body);
+        Ok(response)
+    }
+
     /// Gives scripts a brief run, and the full time only once they are known to end.
     async fn propose_write_with_scripts(
         &self,
         shard: &Shard,
         request: &WriteRequest,
+        tag: Option<TermTag>,
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let brief = request.clone().with_script_time(ScriptTimeLimit::Brief);
-        let response = self.write(shard, brief, deadline).await?;
+        let response = self.write(shard, brief, tag, deadline).await?;
         if !response.body.call_replies().next().is_some_and(|it| it.failed_with(FailureKind::Slow)) {
             shard.count_reads_in_write_batch(request, &response.body);
             return Ok(response);
         }
         let tried = shard.dry_run_to_find_slow_scripts(request, deadline).await;
         let script_time = tried.ok_or_else(|| overloaded_error(InflightLimitKind::Proposals))?;
-        self.write(shard, request.clone().with_script_time(script_time), deadline).await
+        self.write(shard, request.clone().with_script_time(script_time), tag, deadline).await
     }
 
     async fn write(
         &self,
         shard: &Shard,
         request: WriteRequest,
+        tag: Option<TermTag>,
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let started = Instant::now();
         let AppliedProposal { reply: LogCommandReply { result, applied, log_time }, term, proposed_at } =
-            self.propose(shard, LogCommand::Write(request), deadline).await?;
+            self.propose(shard, LogCommand::Write(request), tag, deadline).await?;
         let body = match result {
             LogCommandResult::Write(result) => result,
             LogCommandResult::WrongShard { .. } => return Err(ServeAttemptError::Retry(None)),
@@ -184,17 +214,32 @@ impl RequestRouter {
                 unreachable!("no write has these results")
             }
         };
-        let (node, map_epoch) = (self.ctx.node_id(), shard.read_applied_state().state.epoch());
-        let (shard, leader) = (shard.group().shard, Some(node));
-        let header = ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch };
+        let header = self.leader_header(shard, term, applied, log_time);
         let stages = Some(WriteTimings { queue: proposed_at - started, commit: proposed_at.elapsed() });
         Ok(ShardResponse { header, guarantee: FreshnessGuarantee::Linearizable, stages, body })
     }
 
-    async fn propose(&self, shard: &Shard, command: LogCommand, deadline: Instant) -> AttemptResult<AppliedProposal> {
+    pub(super) fn leader_header(
+        &self,
+        shard: &Shard,
+        term: LeaderTerm,
+        applied: Revision,
+        log_time: LogTime,
+    ) -> ResponseHeader {
+        let (node, map_epoch) = (self.ctx.node_id(), shard.read_applied_state().state.epoch());
+        ResponseHeader { shard: shard.group().shard, node, leader: Some(node), term, applied, log_time, map_epoch }
+    }
+
+    pub(super) async fn propose(
+        &self,
+        shard: &Shard,
+        command: LogCommand,
+        tag: Option<TermTag>,
+        deadline: Instant,
+    ) -> AttemptResult<AppliedProposal> {
         let (id, started) = (shard.group().shard, Instant::now());
         let room = self.admit_write(shard, &command).await?;
-        shard.write(command, room, deadline).await.map_err(|error| match error {
+        shard.write(command, tag, room, deadline).await.map_err(|error| match error {
             // A majority is there: what held it up were the writes before it.
             ProposalError::ExpiredInQueue if self.replicas.is_confirmed_leader(shard) => {
                 overloaded_error(InflightLimitKind::Proposals)

@@ -37,6 +37,7 @@ use crate::transport::link::PeerResponseError;
 mod bootstrap;
 mod channels;
 mod eviction;
+mod failover;
 mod feed;
 mod forwarding;
 mod heavy;

@@ -5,13 +5,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer, truncate_for_error};
 use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
-use tokio::time::Instant;
 
 use crate::access::audit::DenialRecord;
 use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
@@ -140,7 +138,7 @@ async fn set_user(
     });
     let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
     let edit = AclChange::SetUser { name, starts_enabled: false, edits };
-    let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+    let deadline = port.deadline();
     let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
     edited.map(|_| RedisReply::Done).map_err(|error| edit_error_to_failure(port, &error))
 }
@@ -149,7 +147,7 @@ async fn delete_users(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (port, login) = (&it.session.port, &it.session.login);
     let mut deleted = 0;
     for name in it.args {
-        let (name, deadline) = (String::from_utf8_lossy(name), Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
+        let (name, deadline) = (String::from_utf8_lossy(name), port.deadline());
         match port.authenticator.change_acl(&login.node, &AclChange::DeleteUser(&name), deadline).await {
             Ok(_) => deleted += 1,
             Err(AclChangeError::NotFound(..)) => {}

@@ -1,7 +1,6 @@
 //! `CONFIG`: the settings that clients rely on, in Redis's format.
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_codec::types::Database;
 use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, truncate_for_error};
@@ -9,7 +8,6 @@ use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::failure::Failure;
-use tokio::time::Instant;
 
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
@@ -50,7 +48,7 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
         own.push((name, value));
     }
     if let Some(policy) = policy {
-        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+        let deadline = port.deadline();
         if let Err(error) = port.node.set_eviction_policy(policy, deadline).await {
             return Err(port.request_error_to_redis_error(&error, None, true));
         }

@@ -1,13 +1,11 @@
 //! `FUNCTION`: the libraries of the whole cluster.
 
-use steadfast_codec::limits;
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::script::NOT_BUSY;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::library::{FunctionLibraries, LibraryFunction};
 use steadfast_state::failure::Failure;
-use tokio::time::Instant;
 
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
@@ -99,7 +97,7 @@ async fn edit_libraries(
     reply: RedisReply,
     edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure>,
 ) -> Result<RedisReply, Failure> {
-    match port.node.edit_libraries(edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await {
+    match port.node.edit_libraries(edit, port.deadline()).await {
         Ok(edited) => edited.map(|()| reply),
         Err(error) => Err(port.request_error_to_redis_error(&error, None, true)),
     }

@@ -21,13 +21,13 @@ const KEYS_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
-    let keys = port.node.count_keys(it.session.db, Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    let keys = port.node.count_keys(it.session.db, port.deadline()).await;
     keys.map(count_reply).map_err(|error| port.request_error_to_redis_error(&error, None, false))
 }
 
 pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
-    let key = port.node.random_key(it.session.db, Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    let key = port.node.random_key(it.session.db, port.deadline()).await;
     Ok(key
         .map_err(|error| port.request_error_to_redis_error(&error, None, false))?
         .map_or(RedisReply::Nil, RedisReply::Bytes))

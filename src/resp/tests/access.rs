@@ -13,7 +13,12 @@ fn with_auth_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
             &node,
             gate,
             7501,
-            RedisPortSettings { cluster: None, files: None, memory: &ClientMemoryPools::new(None) },
+            RedisPortSettings {
+                cluster: None,
+                files: None,
+                memory: &ClientMemoryPools::new(None),
+                timeout: RedisTimeout::default(),
+            },
         )))
         .await
     });

@@ -22,6 +22,7 @@ use super::port::RedisPortState;
 use super::{RedisPortSettings, connection};
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
+use crate::config::RedisTimeout;
 use crate::memory::ClientMemoryPools;
 
 mod access;
@@ -71,7 +72,7 @@ fn with_port_and_memory(shards: u32, memory: &ClientMemoryPools, test: impl Asyn
             &node,
             Authenticator::new(AuditLog::default()).into(),
             7501,
-            RedisPortSettings { cluster: None, files: None, memory },
+            RedisPortSettings { cluster: None, files: None, memory, timeout: RedisTimeout::default() },
         ));
         let mut client = RespTestClient::connect(&port);
         while !client.run_inline("SET ready 1").await.ends_with("+OK") {}

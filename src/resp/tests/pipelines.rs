@@ -193,7 +193,12 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
     runtime.expect("a runtime needs nothing").block_on(with_seed(7, async {
         // It belongs to no cluster, so it refuses keys at once; but it can publish.
         let node = start_node(ClusterToken::default()).await;
-        let settings = RedisPortSettings { cluster: None, files: None, memory: &ClientMemoryPools::new(None) };
+        let settings = RedisPortSettings {
+            cluster: None,
+            files: None,
+            memory: &ClientMemoryPools::new(None),
+            timeout: RedisTimeout::default(),
+        };
         let port = Arc::new(RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings));
         let mut client = RespTestClient::connect(&port);
         let codes = |replies: String| -> Vec<String> {
@@ -217,5 +222,24 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             assert_eq!(codes(client.run_encoded(rest).await), ["-NOTAPPLIED"], "{start}");
         }
+    }));
+}
+
+#[test]
+fn connection_can_close_in_place_of_an_error_about_availability() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime needs nothing").block_on(with_seed(7, async {
+        // It belongs to no cluster, so no shard is available.
+        let node = start_node(ClusterToken::default()).await;
+        let timeout = RedisTimeout { duration: Duration::from_millis(700), closes_connection: true };
+        let settings = RedisPortSettings { cluster: None, files: None, memory: &ClientMemoryPools::new(None), timeout };
+        let port = Arc::new(RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings));
+        let mut client = RespTestClient::connect(&port);
+        assert!(client.run_inline("GET").await.starts_with("-ERR wrong number"), "other errors are sent");
+        let sent = Instant::now();
+        client.send("INCR n\r\nPING\r\nINCR n\r\n").await;
+        let mut replies = Vec::new();
+        client.stream.read_to_end(&mut replies).await.expect("it is closed");
+        assert_eq!((replies, sent.elapsed().as_millis() / 100), (Vec::new(), 7));
     }));
 }

@@ -707,3 +707,15 @@ fn counter_checker_demands_each_increment_be_counted_once() {
     open(count(two(), 3)).assert_verdict("counter", "invalid", "it was told 3, and one that began after");
     assert!(two().finding_of("linearizable").is_none(), "it has no registers");
 }
+
+#[test]
+fn failover_checker_excuses_unknown_outcomes_only_at_the_node_that_failed() {
+    let verdict = |node: u32, completion: &str| {
+        let write = |kind: &str| format!(r#""process":2,"type":"{kind}",{WRITE_1},"node":{node}"#);
+        let script = new_history().event(&write("invoke")).fault("fault", r#"{"name":"kill","nodes":[1]}"#);
+        let script = script.event(&write(completion)).ok_op(&format!(r#"{READ},"node":3"#), "");
+        let results = check_history(&script.build(), &CheckerSettings { failover: true, ..CheckerSettings::default() });
+        results.findings.iter().find(|it| it.checker == "failover").unwrap().verdict.as_str()
+    };
+    assert_eq!([verdict(1, "info"), verdict(2, "ok"), verdict(2, "info")], ["valid", "valid", "invalid"]);
+}

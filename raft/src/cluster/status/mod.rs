@@ -57,9 +57,8 @@ impl StatusMonitor {
             return Some("it has not received the cluster map yet".into());
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
-        let needed = table.cluster_map().shards().values().filter(|record| {
-            record.phase == GroupCreationPhase::Active && record.replicas.iter().any(|it| it.node() == me)
-        });
+        let records = table.cluster_map().shards().values();
+        let needed = records.filter(|record| record.replicas.iter().any(|it| it.node() == me));
         let unserved = needed.clone().find_map(|record| self.why_shard_unavailable(record));
         let is_full = self.ctx.directory.wal().is_disk_full();
         unserved.or_else(|| is_full.then(|| DISK_FULL_REASON.into())).or_else(|| self.why_catching_up(needed))
@@ -76,9 +75,13 @@ impl StatusMonitor {
         })
     }
 
-    /// Returns why an active shard with a replica here cannot be served.
+    /// Returns why a shard with a replica here cannot be served.
     fn why_shard_unavailable(&self, record: &ShardRecord) -> Option<String> {
         let id = record.group.shard;
+        // Or a node whose map is a little late would be ready before it had caught up with that shard.
+        if record.phase == GroupCreationPhase::Creating {
+            return Some(format!("shard {id} is still bootstrapping"));
+        }
         let Some(shard) = self.replicas.get_by_group(record.group) else {
             let why = self.replicas.why_unopened(id);
             return Some(format!("shard {id} {}", why.as_deref().unwrap_or("is being opened")));

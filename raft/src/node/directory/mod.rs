@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rand::Rng;
-use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, WalSequence};
+use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ReleaseVersion, WalSequence};
 
 use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, NewOrExistingIdentity};
 use self::peer_history::PersistedPeerBoots;
@@ -190,6 +190,10 @@ impl DataDirectory {
     /// Returns the node's id, or 0 while it belongs to no cluster.
     pub(crate) fn node_id(&self) -> NodeId {
         NodeId(self.node.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn current_boot(&self) -> BootNumber {
+        self.lock_identity().current_boot()
     }
 
     pub(crate) fn current_claim(&self) -> Option<BootstrapClaim> {

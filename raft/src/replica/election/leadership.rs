@@ -29,7 +29,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{Instant as _, ServerState};
 use steadfast_codec::limits;
-use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole};
+use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReplicaId, ReplicaRole};
 use tokio::time::{Instant, timeout_at};
 
 use crate::replica::Shard;
@@ -51,6 +51,13 @@ impl Shard {
             leader: metrics.current_leader.map(ReplicaId),
             term: types::from_raft_vote(&metrics.vote).term,
         }
+    }
+
+    /// Returns the term of the leader, if one is known, and an index that is committed. What is proposed from now on
+    /// comes after this position.
+    pub(crate) fn leader_position(&self) -> Option<LogPosition> {
+        let LeadershipView { leader, term, .. } = self.leadership();
+        leader.map(|_| LogPosition { term, index: self.inner.replica.applied_position().map_or(0, |it| it.index) })
     }
 
     pub(crate) fn role(&self) -> ReplicaRole {
@@ -88,6 +95,7 @@ impl Shard {
     ///
     /// Does not block: calls made while the replica is busy are coalesced.
     pub(crate) fn trigger_heartbeats(&self) {
+        self.write_outcomes().expire();
         let leads = self.is_leader();
         if leads {
             self.inner.heartbeat_due.notify_one();

@@ -116,7 +116,7 @@ async fn single_replica_shard(number: u32, wal: &Wal, pacer: &ProposalPacer) -> 
 }
 
 fn submit(shard: &Shard, wal: &Wal, command: LogCommand) -> ProposalHandle {
-    shard.inner.proposer.submit(command, wal.reserve_for_proposal(1).unwrap()).unwrap()
+    shard.inner.proposer.submit(command, None, wal.reserve_for_proposal(1).unwrap()).unwrap()
 }
 
 fn put_command(value: usize) -> LogCommand {

@@ -6,3 +6,4 @@ pub mod pacer;
 pub mod propose;
 pub mod scripts;
 mod submit;
+pub mod tags;

@@ -30,6 +30,7 @@ use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::tag::encode_tagged_entry;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
 use tokio::sync::mpsc::error::TrySendError;
@@ -38,6 +39,7 @@ use tokio::time::Instant;
 
 use super::eviction::EvictionBudgetAndReadTracker;
 use super::pacer::ProposalPacer;
+use super::tags::{TermTag, tag_commands};
 use crate::mutant::Mutant;
 use crate::replica::counts::ShardCounters;
 use crate::replica::machine::{SharedReplicaState, StateMachineAdapter};
@@ -80,6 +82,7 @@ struct Proposal {
 #[derive(Debug)]
 struct ProposalWaiter {
     since: Instant,
+    tag: Option<TermTag>,
     bytes: usize,
     claim: ProposalWithdrawalFlag,
     reservation: WalReservation,
@@ -191,6 +194,7 @@ impl Proposer {
     pub(crate) fn submit(
         &self,
         command: LogCommand,
+        tag: Option<TermTag>,
         reservation: WalReservation,
     ) -> Result<ProposalHandle, ProposalError> {
         let bytes = codec::command_encoded_len(&command);
@@ -199,8 +203,8 @@ impl Proposer {
         }
         let (sender, reply) = oneshot::channel();
         let claim = ProposalWithdrawalFlag::default();
-        let ticket_here = claim.clone();
-        let waiting = ProposalWaiter { since: Instant::now(), bytes, claim: ticket_here, reservation, reply: sender };
+        let waiting =
+            ProposalWaiter { since: Instant::now(), tag, bytes, claim: claim.clone(), reservation, reply: sender };
         let proposal = Proposal { command, waiting };
         self.pacer.record_queued();
         if let Err(error) = self.queue.try_send(proposal) {
@@ -287,14 +291,15 @@ impl ProposeLoop {
     }
 
     /// Proposes commands and awaits their outcome. Returns those that did not fit beside scripts' writes.
-    async fn propose_batch(&mut self, stamp: LogTime, batch: Vec<Proposal>) -> Vec<Proposal> {
+    async fn propose_batch(&mut self, stamp: LogTime, mut batch: Vec<Proposal>) -> Vec<Proposal> {
+        // A deposed leader must not inject a time of its own.
+        let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
+        self.refuse_invalid_tags(&mut batch, leader.as_ref().map(types::term_from_leader_id));
         let both = batch.into_iter().map(|Proposal { command, waiting }| (command, waiting));
         let (commands, mut waiting): (Vec<_>, Vec<_>) = both.unzip();
         // So expiry keeps up with any rate of writes.
         let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
         let entry = TimestampedLogCommands { stamp, expired_max, eviction: None, commands };
-        // A deposed leader must not inject a time of its own.
-        let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
         if !entry.commands.iter().any(LogCommand::has_scripts) {
             self.propose_entry_and_await_apply(entry, waiting, Vec::new(), leader).await;
             return Vec::new();
@@ -309,6 +314,12 @@ impl ProposeLoop {
         overflow
     }
 
+    fn refuse_invalid_tags(&self, batch: &mut Vec<Proposal>, term: Option<LeaderTerm>) {
+        let outcomes = self.replica.lock_outcomes();
+        let is_invalid = |it: &mut Proposal| it.waiting.tag.is_some_and(|tag| !tag.is_valid(term, &outcomes));
+        self.fail_batch_as_not_leader(batch.extract_if(.., is_invalid).map(|it| it.waiting));
+    }
+
     /// Hands one entry to openraft, as this leader if there is one, and waits until its outcome is known.
     async fn propose_entry_and_await_apply(
         &mut self,
@@ -319,7 +330,8 @@ impl ProposeLoop {
     ) {
         // Scripts may have written more than their clients sent.
         let commands_bytes = entry.commands.iter().map(codec::command_encoded_len).sum::<usize>();
-        let left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
+        let mut left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
+        let tags = tag_commands(&entry.commands, waiting.iter().map(|it| it.tag), &script_replies, &mut left_bytes);
         let term = leader.as_ref().map(types::term_from_leader_id).unwrap_or_default();
         entry.eviction = self.eviction.next_entry_eviction(term, left_bytes);
         self.last_deadlines =
@@ -350,7 +362,7 @@ impl ProposeLoop {
             held.release(bytes);
             drop(done);
         }));
-        let write = self.raft.write(EncodedEntry(codec::encode_entry(&entry))).responder(responder);
+        let write = self.raft.write(EncodedEntry(encode_tagged_entry(&tags, &entry))).responder(responder);
         let handed_over = match leader {
             Some(leader) => write.with_leader(leader).await,
             None => write.await,

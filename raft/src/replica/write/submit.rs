@@ -9,6 +9,7 @@ use steadfast_state::machine::MemoryGrowth;
 use tokio::time::Instant;
 
 use super::propose::{AppliedProposal, ProposalError};
+use super::tags::TermTag;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::wal::WalReservation;
@@ -18,6 +19,7 @@ impl Shard {
     pub(crate) async fn write(
         &self,
         mut command: LogCommand,
+        tag: Option<TermTag>,
         room: WalReservation,
         deadline: Instant,
     ) -> Result<AppliedProposal, ProposalError> {
@@ -28,7 +30,7 @@ impl Shard {
         {
             request.conditions.clear();
         }
-        let submitted = self.inner.proposer.submit(command, room)?;
+        let submitted = self.inner.proposer.submit(command, tag, room)?;
         match tokio::time::timeout_at(deadline, submitted.reply).await {
             Ok(reply) => reply.unwrap_or(Err(ProposalError::Halted)),
             Err(_elapsed) if submitted.claim.try_claim() => Err(ProposalError::ExpiredInQueue),

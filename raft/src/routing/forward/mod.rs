@@ -9,6 +9,9 @@
 //!             5 scan        shard u32 | scan, see [`answers`]
 //!             6 stale scan  shard u32 | consistency | scan: those of 5 are linearizable
 //!             7 calls       consistency | calls
+//!             16 tagged     shard u32 | term | tag | command                   16 to 18: since 0.3
+//!             17 outcome    shard u32 | id | position
+//!             18 leader     shard u32
 //!
 //!   verdict   version u8 = 1 | 0 not here    option leader u64
 //!                            | 1 found       header | guarantee | 0, or found
@@ -21,6 +24,8 @@
 //!                            | 7 page        header | page, see [`answers`]
 //!                            | 8 stale page  header | guarantee | page
 //!                            | 9 outputs     header | guarantee | 1 | count u32 | output ...
+//!                            | 17 outcome    0 not applied | 1 header | result | 2 forgotten
+//!                            | 18 leader     option position
 //!   found     1 value | revision u64 | option expires in ms u64; 2 type u8 | the same
 //!   header    shard u32 | node u32 | option leader u64 | term u64 | replica u64 | applied u64
 //!             | log time u64 | map epoch u64
@@ -52,6 +57,9 @@ pub(super) mod request_tag {
     pub(crate) const REQUEST_SCAN: u8 = 5;
     pub(crate) const REQUEST_STALE_SCAN: u8 = 6;
     pub(crate) const CALLS: u8 = 7;
+    pub(crate) const TAGGED_WRITE: u8 = 16;
+    pub(crate) const OUTCOME: u8 = 17;
+    pub(crate) const LEADER: u8 = 18;
 }
 
 pub(super) mod response_tag {
@@ -65,6 +73,8 @@ pub(super) mod response_tag {
     pub(crate) const PAGE: u8 = 7;
     pub(crate) const STALE_PAGE: u8 = 8;
     pub(crate) const RESPONSE_OUTPUTS: u8 = 9;
+    pub(crate) const OUTCOME: u8 = 17;
+    pub(crate) const LEADER: u8 = 18;
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
@@ -124,7 +123,7 @@ impl BlockingCall {
         if calls.is_empty() {
             return Ok(());
         }
-        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+        let deadline = Instant::now() + self.queues.timeout;
         let mut places = places.into_iter();
         // Large replies come a few at a time.
         while !calls.is_empty() {
@@ -171,7 +170,7 @@ impl BlockingCall {
     ) -> Result<Option<(BlockingKeyAndProbe, bool)>, RequestError> {
         let started = Instant::now();
         let mut calls = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
-        let deadline = started + limits::READ_TIMEOUT_DEFAULT;
+        let deadline = started + self.queues.timeout;
         let answered = self.queues.node.run_calls(&mut calls, consistency, deadline).await;
         self.execution_time += started.elapsed();
         let outputs = answered?.body;
@@ -183,7 +182,7 @@ impl BlockingCall {
     /// Pops. `None`: there was nothing.
     async fn try_pop(&mut self, call: RedisCall) -> Result<Option<RedisReply>, RequestError> {
         let started = Instant::now();
-        let deadline = started + limits::WRITE_TIMEOUT_DEFAULT;
+        let deadline = started + self.queues.timeout;
         let answered = self.node.run_calls(&mut vec![call], ReadConsistency::default(), deadline).await;
         self.execution_time += started.elapsed();
         let response = answered?.body.into_iter().next();

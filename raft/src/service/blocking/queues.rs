@@ -59,6 +59,8 @@ pub struct BlockedClientQueues {
     /// It has full rights: a check serves all clients.
     pub(super) node: Node,
     entries_max: usize,
+    /// The timeout of each of a client's reads and pops.
+    pub(super) timeout: Duration,
     state: Mutex<BlockedClientTable>,
     urgent_checks: Semaphore,
     routine_checks: Semaphore,
@@ -108,10 +110,10 @@ pub struct WaitQueueTicket {
 
 impl BlockedClientQueues {
     /// Makes queues with at most so many entries in all: a client has one for each key that it waits for.
-    pub fn new(node: Node, entries_max: usize) -> Arc<Self> {
+    pub fn new(node: Node, entries_max: usize, timeout: Duration) -> Arc<Self> {
         let [urgent_checks, routine_checks, step] =
             [CONCURRENT_CHECKS_MAX, CONCURRENT_CHECKS_MAX, 1].map(Semaphore::new);
-        Arc::new(Self { node, entries_max, state: Mutex::default(), urgent_checks, routine_checks, step })
+        Arc::new(Self { node, entries_max, timeout, state: Mutex::default(), urgent_checks, routine_checks, step })
     }
 
     pub fn blocked_count(&self) -> usize {

@@ -18,6 +18,7 @@ pub mod meta;
 pub mod namespace;
 pub mod reply;
 pub mod request;
+pub mod tag;
 
 use self::eviction::EvictionLimitsAndReads;
 use self::meta::MetaCommand;

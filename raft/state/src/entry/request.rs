@@ -17,7 +17,7 @@ use super::increment::IncrementCommand;
 
 /// Commands for one shard, which run in order and without interleaving if all conditions hold.
 ///
-/// What concerns a request as a whole, such as a request id or a session, belongs here beside its conditions:
+/// What concerns a request as a whole, such as a session, belongs here beside its conditions:
 /// [`super::codec`] says where it goes in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {

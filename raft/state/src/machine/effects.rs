@@ -45,9 +45,12 @@ pub struct ScriptResultAndRevision {
 }
 
 impl ScriptResultAndRevision {
+    pub fn write_result(&self) -> Option<&WriteResult> {
+        if let LogCommandResult::Write(result) = &self.result { Some(result) } else { None }
+    }
+
     pub fn call_replies(&self) -> impl Iterator<Item = &RedisReply> {
-        let result = if let LogCommandResult::Write(result) = &self.result { Some(result) } else { None };
-        result.into_iter().flat_map(WriteResult::call_replies)
+        self.write_result().into_iter().flat_map(WriteResult::call_replies)
     }
 
     /// Merges the script's result into the state's reply.

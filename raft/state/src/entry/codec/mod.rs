@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Version 1 has no eviction, version 2 has one ([`super::eviction`]), and in version 3 it includes
-//! reads of namespaces. Most commands are requests: [`request`] has their forms, and [`result`] those of their results.
+//! reads of namespaces. Version 4 adds [tags](super::tag). Most commands are requests: [`request`] has their forms, and [`result`] those of their results.
 //!
 //! # Invariants
 //!
@@ -29,7 +29,7 @@ use super::{LogCommand, TimestampedLogCommands};
 mod request;
 mod result;
 
-pub use self::result::{decode_write_result, encode_write_result};
+pub use self::result::{AnyWriteResult, decode_write_result, encode_write_result};
 
 /// The version of entries without an eviction.
 const ENTRY_VERSION: u8 = 1;

@@ -9,7 +9,7 @@
 //!                if bit 15 is set, never in the log: | rights
 //! ```
 //!
-//! A field that a later release adds to requests, such as an id or a session, goes under a new tag in front of one of
+//! A field that a later release adds to requests, such as a session, goes under a new tag in front of one of
 //! these forms. A request without it keeps its bytes.
 
 use steadfast_codec::types::{ReleaseVersion, Revision, Slot};

@@ -12,11 +12,11 @@
 //! ```
 
 use steadfast_codec::types::{LogTime, Revision};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
 
 use crate::entry::increment::{IncrementError, IncrementResult};
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
-use crate::entry::request::SingleTxnOrBatchMode;
+use crate::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode};
 
 const STORED: u8 = 1;
 const DELETED: u8 = 2;
@@ -41,6 +41,26 @@ layout!(enum IncrementError, "reason" {
     3 => Overflow { current },
 });
 layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge, 3 => WrongType });
+
+/// The result of a request whose mode is not at hand. A transaction's form holds that of a single command too.
+#[derive(Debug)]
+pub struct AnyWriteResult;
+
+impl CustomFieldCodec<WriteResult> for AnyWriteResult {
+    fn put(&self, result: &WriteResult, out: &mut impl ByteSink) {
+        let mode = if result.call_replies().next().is_some() {
+            SingleTxnOrBatchMode::Batch(BatchExecutionContext::default())
+        } else {
+            SingleTxnOrBatchMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
+        };
+        // Only the forms of a single command use the revision and the time.
+        encode_write_result(result, &mode, Default::default(), out);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<WriteResult, DecodeError> {
+        decode_write_result(input, LogTime::default())
+    }
+}
 
 /// Appends the result of a request of this mode, after which the shard had this revision and time.
 pub fn encode_write_result(

@@ -1,0 +1,221 @@
+//! The results of tagged writes, which every replica keeps until their senders have them (decision 3).
+//!
+//! They are no part of the state: a replica that starts from a snapshot lacks those before it, and says so.
+//!
+//! # Invariant
+//!
+//! [`WriteOutcomes::find`] says `NotApplied` only if no entry that this replica's state reflects has that tag.
+
+use std::collections::BTreeMap;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, Revision};
+use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
+use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteId, WriteTag};
+use tokio::time::Instant;
+
+/// What became of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum WriteOutcome<T> {
+    Applied(T),
+    NotApplied,
+    /// It may have been applied, but its result is not kept here.
+    Forgotten,
+}
+
+/// A result, with the shard's revision and time after it.
+pub(crate) type AppliedResult = (WriteResult, Revision, LogTime);
+
+#[derive(Debug, Default)]
+pub(crate) struct WriteOutcomes {
+    /// The last entry of the snapshot that the state comes from.
+    snapshot: Option<LogPosition>,
+    senders: BTreeMap<NodeId, SenderOutcomes>,
+    /// For each node, the newest attempt that it has given up: neither that one nor an older one may be proposed.
+    fences: BTreeMap<NodeId, (BootNumber, u64)>,
+}
+
+/// The results of one process of one node, by sequence. `None`: it was too large for the log.
+#[derive(Debug)]
+struct SenderOutcomes {
+    boot: BootNumber,
+    results: BTreeMap<u64, Option<AppliedResult>>,
+    bytes: usize,
+    /// Results below this sequence may have been dropped.
+    kept_from: u64,
+    last_applied_at: Instant,
+}
+
+impl WriteOutcomes {
+    /// Notes that the entries up to `position` were not applied here.
+    pub(super) fn skip_to(&mut self, position: Option<LogPosition>) {
+        self.snapshot = position;
+    }
+
+    /// Keeps the results of an entry that was just applied.
+    pub(super) fn record(&mut self, tags: &[TaggedCommand], replies: &[LogCommandReply]) {
+        let now = Instant::now();
+        for TaggedCommand { position, tag, result } in tags {
+            let reply = &replies[usize::from(*position)];
+            let result = match (result, &reply.result) {
+                (TaggedResult::OfScript(result), _) => Some(WriteResult::clone(result)),
+                (TaggedResult::TooLarge, _) => None,
+                (TaggedResult::OfCommand, LogCommandResult::Write(result)) => Some(result.clone()),
+                // It was refused, and may be sent again.
+                (TaggedResult::OfCommand, _) => continue,
+            };
+            self.insert(*tag, result.map(|result| (result, reply.applied, reply.log_time)), now);
+        }
+        self.shrink_to_limit();
+    }
+
+    fn insert(&mut self, WriteTag { id, older_pending }: WriteTag, result: Option<AppliedResult>, now: Instant) {
+        let sender = self.senders.entry(id.node).or_insert_with(|| SenderOutcomes::new(id.boot, now));
+        if id.boot < sender.boot {
+            return;
+        }
+        if sender.boot < id.boot {
+            *sender = SenderOutcomes::new(id.boot, now);
+        }
+        sender.drop_below(id.sequence.saturating_sub(older_pending.into()));
+        sender.bytes += approx_bytes(result.as_ref());
+        sender.results.insert(id.sequence, result);
+        sender.last_applied_at = now;
+    }
+
+    /// Drops the oldest results of the sender that has the most. One result may exceed the limit.
+    fn shrink_to_limit(&mut self) {
+        while limits::OUTCOMES_BYTES_MAX < self.senders.values().map(|it| it.bytes).sum() {
+            let newest = self.senders.values().map(|it| it.last_applied_at).max();
+            let has_spare =
+                |it: &&mut SenderOutcomes| usize::from(Some(it.last_applied_at) == newest) < it.results.len();
+            let Some(sender) = self.senders.values_mut().filter(has_spare).max_by_key(|it| it.bytes) else { return };
+            let oldest = *sender.results.keys().next().expect("it has one to spare");
+            sender.drop_below(oldest + 1);
+        }
+    }
+
+    /// Drops the results of senders that have been idle for longer than any request waits.
+    pub(super) fn expire(&mut self) {
+        for sender in self.senders.values_mut() {
+            if let Some(&newest) = sender.results.keys().next_back()
+                && limits::TIMEOUT_MAX < sender.last_applied_at.elapsed()
+            {
+                sender.drop_below(newest + 1);
+            }
+        }
+    }
+
+    /// Looks up a write that can only be in the log after `sent_after`, in the same term.
+    pub(crate) fn find(&self, id: WriteId, sent_after: LogPosition) -> WriteOutcome<AppliedResult> {
+        let sender = self.senders.get(&id.node).filter(|it| id.boot <= it.boot);
+        let is_dropped = sender.is_some_and(|it| id.boot < it.boot || id.sequence < it.kept_from);
+        match sender.filter(|it| it.boot == id.boot).and_then(|it| it.results.get(&id.sequence)) {
+            Some(result) => result.clone().map_or(WriteOutcome::Forgotten, WriteOutcome::Applied),
+            None if is_dropped || Some(sent_after) < self.snapshot => WriteOutcome::Forgotten,
+            None => WriteOutcome::NotApplied,
+        }
+    }
+
+    /// Keeps this attempt, and its sender's older ones, from being proposed here.
+    pub(crate) fn fence(&mut self, id: WriteId) {
+        let fence = self.fences.entry(id.node).or_insert((id.boot, id.sequence));
+        *fence = (id.boot, id.sequence).max(*fence);
+    }
+
+    pub(super) fn is_fenced(&self, id: WriteId) -> bool {
+        self.fences.get(&id.node).is_some_and(|fence| (id.boot, id.sequence) <= *fence)
+    }
+}
+
+impl SenderOutcomes {
+    fn new(boot: BootNumber, now: Instant) -> Self {
+        Self { boot, results: BTreeMap::new(), bytes: 0, kept_from: 0, last_applied_at: now }
+    }
+
+    fn drop_below(&mut self, sequence: u64) {
+        self.kept_from = self.kept_from.max(sequence);
+        while let Some(oldest) = self.results.first_entry().filter(|it| *it.key() < sequence) {
+            self.bytes -= approx_bytes(oldest.remove().as_ref());
+        }
+    }
+}
+
+fn approx_bytes(result: Option<&AppliedResult>) -> usize {
+    let heap_bytes = |result: &KeyCommandResult| match result {
+        KeyCommandResult::Output(reply) => reply.approx_bytes(),
+        KeyCommandResult::Found(found) => found.as_ref().map_or(0, |it| it.value.as_bytes().len()),
+        KeyCommandResult::Stored { .. } | KeyCommandResult::Deleted { .. } | KeyCommandResult::Incremented(_) => 0,
+    };
+    let results = result.map_or(&[][..], |(result, ..)| result.results());
+    size_of::<AppliedResult>() + size_of_val(results) + results.iter().map(heap_bytes).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::types::LeaderTerm;
+    use steadfast_state::entry::call::RedisReply;
+
+    use super::*;
+
+    fn id(boot: u64, sequence: u64) -> WriteId {
+        WriteId { node: NodeId(1), boot: BootNumber(boot), sequence }
+    }
+
+    fn at(term: u64, index: u64) -> LogPosition {
+        LogPosition { term: LeaderTerm { number: term, ..LeaderTerm::default() }, index }
+    }
+
+    fn apply(outcomes: &mut WriteOutcomes, id: WriteId, older_pending: u32, bytes: usize) {
+        let result = WriteResult::executed([KeyCommandResult::Output(RedisReply::Bytes(vec![0; bytes].into()))]);
+        let (applied, log_time) = (Revision(id.sequence), LogTime(0));
+        let reply = LogCommandReply { result: LogCommandResult::Write(result), applied, log_time };
+        let tagged =
+            TaggedCommand { position: 0, tag: WriteTag { id, older_pending }, result: TaggedResult::OfCommand };
+        outcomes.record(&[tagged], &[reply]);
+    }
+
+    /// Returns `A`, `N` or `F` for each of the first attempts of a boot.
+    fn summary(outcomes: &WriteOutcomes, boot: u64) -> String {
+        let letter = |sequence| match outcomes.find(id(boot, sequence), at(2, 10)) {
+            WriteOutcome::Applied((_, revision, _)) => {
+                assert_eq!(revision, Revision(sequence));
+                'A'
+            }
+            WriteOutcome::NotApplied => 'N',
+            WriteOutcome::Forgotten => 'F',
+        };
+        (0..5).map(letter).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dropped_result_is_never_reported_as_not_applied() {
+        let mut outcomes = WriteOutcomes::default();
+        apply(&mut outcomes, id(1, 0), 0, 1);
+        apply(&mut outcomes, id(1, 2), 2, 1);
+        assert_eq!(summary(&outcomes, 1), "ANANN");
+        apply(&mut outcomes, id(1, 3), 2, 1);
+        assert_eq!(summary(&outcomes, 1), "FNAAN", "acknowledged");
+        apply(&mut outcomes, id(1, 4), 3, limits::OUTCOMES_BYTES_MAX);
+        assert_eq!(summary(&outcomes, 1), "FFFFA", "displaced");
+        tokio::time::advance(2 * limits::TIMEOUT_MAX).await;
+        outcomes.expire();
+        assert_eq!(summary(&outcomes, 1), "FFFFF", "expired");
+        assert_eq!(outcomes.senders[&NodeId(1)].bytes, 0);
+        assert_eq!(summary(&outcomes, 2), "NNNNN");
+        apply(&mut outcomes, id(2, 0), 0, 1);
+        apply(&mut outcomes, id(1, 1), 0, 1);
+        assert_eq!([summary(&outcomes, 1), summary(&outcomes, 2)], ["FFFFF", "ANNNN"], "restarted");
+    }
+
+    #[test]
+    fn write_that_a_snapshot_may_hold_is_forgotten() {
+        let mut outcomes = WriteOutcomes::default();
+        for (snapshot, expected) in
+            [(at(1, 99), "NNNNN"), (at(2, 10), "NNNNN"), (at(2, 11), "FFFFF"), (at(3, 11), "FFFFF")]
+        {
+            outcomes.skip_to(Some(snapshot));
+            assert_eq!(summary(&outcomes, 1), expected, "{snapshot}");
+        }
+    }
+}

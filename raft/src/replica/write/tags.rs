@@ -1,0 +1,56 @@
+//! Which tagged writes may be proposed, and how their tags get into the entry (decision 3).
+
+use steadfast_codec::types::LeaderTerm;
+use steadfast_codec::{Encode, ValueWithCodec, layout};
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::codec::AnyWriteResult;
+use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteTag};
+use steadfast_state::machine::effects::ScriptResultAndRevision;
+
+use crate::replica::outcomes::WriteOutcomes;
+
+/// A tag, and the only term in which its write may enter the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TermTag {
+    pub(crate) term: LeaderTerm,
+    pub(crate) tag: WriteTag,
+}
+
+layout!(struct TermTag { term, tag });
+
+impl TermTag {
+    /// Whether a leader of `term` may propose it. If not, its sender may already have been told that it was not applied.
+    pub(super) fn is_valid(self, term: Option<LeaderTerm>, outcomes: &WriteOutcomes) -> bool {
+        Some(self.term) == term && !outcomes.is_fenced(self.tag.id)
+    }
+}
+
+/// Returns the tags of an entry's commands. The results of scripts take up to `room_bytes`, which is reduced by that.
+pub(super) fn tag_commands(
+    commands: &[LogCommand],
+    tags: impl Iterator<Item = Option<TermTag>>,
+    script_replies: &[Option<ScriptResultAndRevision>],
+    room_bytes: &mut usize,
+) -> Vec<TaggedCommand> {
+    let mut tagged = Vec::with_capacity(commands.len());
+    for (position, (command, tag)) in (0..).zip(commands.iter().zip(tags)) {
+        let Some(TermTag { tag, .. }) = tag else { continue };
+        let result = match script_replies.get(usize::from(position)).and_then(Option::as_ref) {
+            None => TaggedResult::OfCommand,
+            // A script that wrote nothing can simply run again.
+            Some(_) if command.as_write_request().is_some_and(|it| it.commands.is_empty()) => continue,
+            Some(reply) => {
+                let Some(result) = reply.write_result() else { continue };
+                match room_bytes.checked_sub(ValueWithCodec(AnyWriteResult, result).encoded_len()) {
+                    Some(left) => {
+                        *room_bytes = left;
+                        TaggedResult::OfScript(Box::new(result.clone()))
+                    }
+                    None => TaggedResult::TooLarge,
+                }
+            }
+        };
+        tagged.push(TaggedCommand { position, tag, result });
+    }
+    tagged
+}

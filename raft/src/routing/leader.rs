@@ -1,0 +1,125 @@
+//! Who leads a shard, and in which term. A node without a replica asks those that have one, and remembers the answer.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use steadfast_codec::types::{GroupId, LogPosition, NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
+use tokio::time::{Instant, timeout_at};
+
+use super::RequestRouter;
+use super::forward::{self, expect_tag, request_tag, response_tag};
+use super::request::{AttemptResult, ResolvedShardAndLocalReplica, ShardDestination, ShardRequest};
+use crate::replica::Shard;
+use crate::transport::frame::PeerRequestKind;
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks any replica for its [`Shard::leader_position`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaderQuery(pub(super) ShardId);
+
+impl ShardRequest for LeaderQuery {
+    type Response = Option<LogPosition>;
+
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.0)
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, _: &RequestRouter, shard: &Shard, _: Instant) -> AttemptResult<Self::Response> {
+        Ok(shard.leader_position())
+    }
+
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (request_tag::LEADER, self.0).put(out);
+    }
+
+    fn encode_response(&self, position: &Self::Response, out: &mut impl ByteSink) {
+        (response_tag::LEADER, position).put(out);
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        expect_tag(tag, response_tag::LEADER)?;
+        input.read()
+    }
+}
+
+/// For shards without a replica here: the newest answer, and when it was last asked for.
+#[derive(Debug, Default)]
+pub(super) struct RemoteLeaders(Mutex<BTreeMap<GroupId, (LogPosition, Instant)>>);
+
+impl RemoteLeaders {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, (LogPosition, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the leader, if it was asked for lately. A hung node is avoided by this until its connection fails.
+    pub(super) fn recent_leader(&self, group: GroupId) -> Option<NodeId> {
+        let (position, asked_at) = *self.lock().get(&group)?;
+        (asked_at.elapsed() < limits::PEER_SILENCE_MAX).then(|| position.term.leader.node())
+    }
+}
+
+impl RequestRouter {
+    /// Returns the [`Shard::leader_position`] of a shard. Another node's answer is reused for `age_max`.
+    pub(super) async fn find_leader(
+        &self,
+        target: &ResolvedShardAndLocalReplica,
+        age_max: Duration,
+        deadline: Instant,
+    ) -> Option<LogPosition> {
+        if let Some(shard) = &target.local_replica {
+            return shard.leader_position();
+        }
+        let group = target.group().filter(|_| ReleaseVersion::V0_3 <= target.table.cluster_map().release())?;
+        let now = Instant::now();
+        if let Some((position, asked_at)) = self.remote_leaders.lock().get_mut(&group) {
+            if now < *asked_at + age_max {
+                return Some(*position);
+            }
+            // Other requests go on with the old answer meanwhile.
+            *asked_at = now;
+        }
+        let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(group.shard));
+        let answer = Box::pin(self.ask_majority_for_leader(group, &nodes, deadline.min(now + QUERY_TIMEOUT))).await?;
+        let mut known = self.remote_leaders.lock();
+        let (position, _) = known.entry(group).or_insert((answer, now));
+        *position = answer.max(*position);
+        Some(*position)
+    }
+
+    /// Returns the newest answer. A majority has a node that took part in the last election.
+    async fn ask_majority_for_leader(
+        &self,
+        group: GroupId,
+        nodes: &[NodeId],
+        deadline: Instant,
+    ) -> Option<LogPosition> {
+        let query = LeaderQuery(group.shard);
+        let ask = async |node| {
+            let body = forward::encode_request(&query, QUERY_TIMEOUT);
+            let asked = self.ctx.transport().peer(node)?.request(PeerRequestKind::Forward, group, body).ok()?;
+            forward::decode_response(&query, asked.await.ok()?).ok()?.ok()
+        };
+        let mut answers = FuturesUnordered::new();
+        for node in nodes {
+            answers.push(ask(*node));
+        }
+        let (mut newest, mut count) = (None, 0);
+        while count <= nodes.len() / 2
+            && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
+        {
+            count += usize::from(answer.is_some());
+            newest = newest.max(answer.flatten());
+        }
+        newest
+    }
+}

@@ -1,0 +1,274 @@
+//! A write takes effect exactly once, even if its leader fails before it answers (decision 3).
+//!
+//! ```text
+//!   this node                         leader of term 5          leader of term 6
+//!     write, tagged, for term 5  -->  dies or hangs
+//!     what became of that tag?   ---------------------------->  fences the tag, commits an entry, looks it up
+//!     its result, or: not applied, so it is sent again under a new tag
+//! ```
+//!
+//! # Why "not applied" is final
+//!
+//! A write is proposed only in the term that it names. If the leader that is asked has a later term, its entry follows
+//! all entries of earlier terms that will ever commit. If it has the same term, it is the same process: its entry follows
+//! what it has proposed, and the fence refuses the write should it still arrive. No clock is involved.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_codec::types::{BootNumber, LogPosition, NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::codec::AnyWriteResult;
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
+use steadfast_state::entry::tag::{WriteId, WriteTag};
+use tokio::time::Instant;
+
+use super::RequestRouter;
+use super::forward::{expect_tag, request_tag, response_tag};
+use super::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use crate::mutant::Mutant;
+use crate::node::api::{ForwardingMode, FreshnessGuarantee, RequestError, ShardResponse};
+use crate::replica::Shard;
+use crate::replica::outcomes::WriteOutcome;
+use crate::replica::write::tags::TermTag;
+
+/// How long a node without a replica goes by what it was told of the leader. An older position is more likely to lie
+/// before the next leader's snapshot, which would leave the outcome unknown.
+const LEADER_AGE_MAX: Duration = Duration::from_secs(1);
+/// The same after a refusal.
+const RETRY_LEADER_AGE_MAX: Duration = Duration::from_millis(20);
+
+/// One attempt of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TaggedWrite<R> {
+    pub(crate) shard: ShardId,
+    pub(crate) tag: TermTag,
+    pub(crate) request: R,
+}
+
+/// Asks a shard's leader what became of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OutcomeQuery {
+    pub(crate) shard: ShardId,
+    pub(crate) id: WriteId,
+    /// The term that it was sent for, and an index that was committed before.
+    pub(crate) sent_after: LogPosition,
+}
+
+layout!(struct OutcomeQuery { shard, id, sent_after });
+
+/// Numbers this process's attempts for each shard, and knows which of them still wait for their result.
+#[derive(Debug)]
+pub(super) struct PendingWrites {
+    boot: BootNumber,
+    shards: Box<[Mutex<SequenceWindow>]>,
+}
+
+#[derive(Debug, Default)]
+struct SequenceWindow {
+    oldest_pending: u64,
+    /// Whether it is pending, for that attempt and each later one.
+    is_pending: VecDeque<bool>,
+}
+
+/// An attempt is pending until this is dropped.
+struct PendingWrite<'a> {
+    window: &'a Mutex<SequenceWindow>,
+    tag: WriteTag,
+}
+
+impl PendingWrites {
+    pub(super) fn new(boot: BootNumber) -> Self {
+        Self { boot, shards: (0..=limits::SHARDS_MAX).map(|_| Mutex::default()).collect() }
+    }
+
+    fn begin(&self, node: NodeId, shard: ShardId) -> PendingWrite<'_> {
+        let window = &self.shards[shard.0 as usize];
+        let mut locked = lock(window);
+        let older_pending = u32::try_from(locked.is_pending.len()).expect("no attempt outlasts billions of others");
+        let id = WriteId { node, boot: self.boot, sequence: locked.oldest_pending + u64::from(older_pending) };
+        locked.is_pending.push_back(true);
+        PendingWrite { window, tag: WriteTag { id, older_pending } }
+    }
+}
+
+impl Drop for PendingWrite<'_> {
+    fn drop(&mut self) {
+        let mut window = lock(self.window);
+        let at = usize::try_from(self.tag.id.sequence - window.oldest_pending).expect("it is in the window");
+        window.is_pending[at] = false;
+        while window.is_pending.front() == Some(&false) {
+            window.is_pending.pop_front();
+            window.oldest_pending += 1;
+        }
+    }
+}
+
+fn lock(window: &Mutex<SequenceWindow>) -> MutexGuard<'_, SequenceWindow> {
+    window.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Attempt<'_> {
+    /// Whether a write can be tagged: all nodes must know tags, and this one must be able to send it.
+    pub(super) fn can_tag(&self) -> bool {
+        ReleaseVersion::V0_3 <= self.target.table.cluster_map().release()
+            && (self.target.local_replica.is_some() || self.route == ForwardingMode::Proxy)
+    }
+}
+
+impl RequestRouter {
+    /// Sends a write once. If no answer comes, finds out what became of it.
+    pub(super) async fn attempt_tagged(
+        &self,
+        request: &WriteRequest,
+        attempt: Attempt<'_>,
+    ) -> AttemptResult<ShardResponse<WriteResult>> {
+        let Attempt { target, deadline, .. } = attempt;
+        if target.local_replica.is_none() {
+            self.check_has_map_and_not_stopping(target)?;
+        }
+        let age_max = if attempt.tries == 0 { LEADER_AGE_MAX } else { RETRY_LEADER_AGE_MAX };
+        let (Some(shard), Some(sent_after)) = (target.shard, self.find_leader(target, age_max, deadline).await) else {
+            return Err(ServeAttemptError::Retry(None));
+        };
+        let pending = self.pending_writes.begin(self.ctx.node_id(), shard);
+        let tagged = TaggedWrite { shard, tag: TermTag { term: sent_after.term, tag: pending.tag }, request };
+        let attempt = Attempt { leader_hint: Some(sent_after.term.leader.node()), ..attempt };
+        let doubt = match self.attempt(&tagged, attempt).await {
+            Err(ServeAttemptError::Failed(RequestError::Unknown(doubt))) if Instant::now() < deadline => doubt,
+            result => return result,
+        };
+        if Mutant::BlindResend.is_enabled() {
+            return Err(ServeAttemptError::Retry(None));
+        }
+        let query = OutcomeQuery { shard, id: pending.tag.id, sent_after };
+        match Box::pin(self.route_and_serve_with_retries(&query, ForwardingMode::Proxy, deadline)).await {
+            Ok(WriteOutcome::Applied(response)) => Ok(response),
+            Ok(WriteOutcome::NotApplied) => Err(ServeAttemptError::Retry(None)),
+            Ok(WriteOutcome::Forgotten) => {
+                tracing::warn!(%shard, "the leader no longer has the result of a write that may have been applied");
+                Err(doubt.into())
+            }
+            // Whatever is said of the question, the write stays in doubt.
+            Err(_) => Err(doubt.into()),
+        }
+    }
+}
+
+impl ShardRequest for TaggedWrite<&WriteRequest> {
+    type Response = ShardResponse<WriteResult>;
+
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
+    }
+
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
+    fn can_be_abandoned(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        router.serve_write(shard, self.request, Some(self.tag), deadline).await
+    }
+
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (request_tag::TAGGED_WRITE, self.shard, self.tag, self.request).put(out);
+    }
+
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
+        self.request.encode_response(response, out);
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        self.request.decode_response(tag, input)
+    }
+}
+
+const NOT_APPLIED: u8 = 0;
+const APPLIED: u8 = 1;
+const FORGOTTEN: u8 = 2;
+
+impl ShardRequest for OutcomeQuery {
+    type Response = WriteOutcome<ShardResponse<WriteResult>>;
+
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        shard.write_outcomes().fence(self.id);
+        let nothing = LogCommand::Write(WriteRequest::batch(Vec::new(), [], BatchExecutionContext::default()));
+        // Even a shard that is overloaded is asked again: the alternative is an unknown outcome.
+        let barrier = router.propose(shard, nothing, None, deadline).await.ok();
+        let term = barrier.map(|it| it.term).filter(|term| self.sent_after.term <= *term);
+        let term = term.ok_or(ServeAttemptError::Retry(None))?;
+        let outcome = shard.write_outcomes().find(self.id, self.sent_after);
+        Ok(match outcome {
+            WriteOutcome::Applied((result, applied, log_time)) => {
+                let header = router.leader_header(shard, term, applied, log_time);
+                WriteOutcome::Applied(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result))
+            }
+            WriteOutcome::NotApplied => WriteOutcome::NotApplied,
+            WriteOutcome::Forgotten => WriteOutcome::Forgotten,
+        })
+    }
+
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (request_tag::OUTCOME, self).put(out);
+    }
+
+    fn encode_response(&self, outcome: &Self::Response, out: &mut impl ByteSink) {
+        response_tag::OUTCOME.put(out);
+        match outcome {
+            WriteOutcome::Applied(response) => {
+                (APPLIED, &response.header).put(out);
+                AnyWriteResult.put(&response.body, out);
+            }
+            WriteOutcome::NotApplied => NOT_APPLIED.put(out),
+            WriteOutcome::Forgotten => FORGOTTEN.put(out),
+        }
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        expect_tag(tag, response_tag::OUTCOME)?;
+        Ok(match input.read()? {
+            APPLIED => {
+                let (header, result) = (input.read()?, AnyWriteResult.get(input)?);
+                WriteOutcome::Applied(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result))
+            }
+            NOT_APPLIED => WriteOutcome::NotApplied,
+            FORGOTTEN => WriteOutcome::Forgotten,
+            tag => return Err(DecodeError::UnknownTag { what: "outcome", tag }),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tag_never_acknowledges_an_attempt_that_is_pending() {
+        let writes = PendingWrites::new(BootNumber(1));
+        let begin = || writes.begin(NodeId(1), ShardId(1));
+        let numbers = |it: &PendingWrite<'_>| (it.tag.id.sequence, it.tag.older_pending);
+        let (first, second, third) = (begin(), begin(), begin());
+        drop(second);
+        assert_eq!(numbers(&begin()), (3, 3));
+        drop(first);
+        assert_eq!(numbers(&begin()), (4, 2));
+        drop(third);
+        assert_eq!(numbers(&begin()), (5, 0));
+    }
+}
