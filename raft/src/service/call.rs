@@ -60,6 +60,9 @@ impl Node {
         // A new cluster has yet to record its release. The call waits for that, and is checked again.
         let release = Some(self.cluster_release()).filter(|release| *release != ReleaseVersion::FIRST);
         let spec = commands::validate_call(&call, release.unwrap_or(ReleaseVersion::LATEST))?;
+        if let Some(args) = call.geosearchstore_args() {
+            return self.parse_call(db, b"GEOSEARCHSTORE", args);
+        }
         // Before it is measured: a script may be much longer than its name.
         let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
         let (bytes, bytes_max) = (call.encoded_bytes(), limits::TRANSACTION_BYTES_MAX);

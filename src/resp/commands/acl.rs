@@ -332,7 +332,7 @@ fn getuser_reply(users: &UserDirectory, user: &UserRecord) -> RedisReply {
     });
     let [keys, channels, commands] = format_rules(&user.direct_grant).map(|it| text_reply(&it));
     map_reply([
-        ("flags", RedisReply::List(vec![text_reply(on_or_off(user))])),
+        ("flags", RedisReply::Set(vec![text_reply(on_or_off(user))])),
         ("passwords", RedisReply::List(vec![text_reply("argon2id"); user.passwords.len()])),
         ("commands", commands),
         ("keys", keys),

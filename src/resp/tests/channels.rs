@@ -127,6 +127,12 @@ fn keyspace_notification_names_match_redis() {
             ("RPUSH k a b; LMOVE k l RIGHT LEFT; BLPOP k 0", "rpush rpop lpop del"),
             ("RENAME l k; RENAME k l", "rename_to rename_from"),
             ("XGROUP CREATE k g $ MKSTREAM; EXPIRE k 0", "xgroup-create del"),
+            ("MSETEX 1 k 1 EX 9; INCREX k EX 99; DELEX k", "set expire incrby expire del"),
+            (
+                "XADD k 1 f v; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >; XNACK k g FAIL IDS 1 1",
+                "xadd xgroup-create xgroup-createconsumer",
+            ),
+            ("XACKDEL k g IDS 1 1; DEL k", "xdel del"),
             ("EVAL \"redis.call('HSET', 'k', 'f', 1)\" 0; UNLINK k", "hset del"),
             ("CONFIG SET notify-keyspace-events Kxn; SET k 1 PX 1", "new expired"),
         ] {

@@ -32,6 +32,7 @@ mod many_clients;
 mod memory;
 mod pipelines;
 mod pops;
+mod recent;
 mod scripts;
 mod tracking;
 mod transactions;
@@ -247,7 +248,7 @@ fn bad_arguments_get_the_errors_of_redis() {
     });
 }
 
-/// Sends each command, and expects the reply of Redis 7.0.15.
+/// Sends each command, and expects the reply of Redis.
 fn check_replies(cases: &[(&str, &str)]) {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);

@@ -182,7 +182,7 @@ fn a_blocking_command_delays_only_later_pipelined_commands() {
         // Nothing blocks in a transaction.
         let replies =
             client.run_inline("MULTI\r\nBLPOP q 0\r\nRPUSH q b\r\nBLPOP q 0\r\nBRPOPLPUSH q q 0\r\nEXEC").await;
-        assert!(replies.ends_with("*4 $-1 :1 *2 $1 q $1 b $-1"), "{replies}");
+        assert!(replies.ends_with("*4 *-1 :1 *2 $1 q $1 b $-1"), "{replies}");
     });
 }
 

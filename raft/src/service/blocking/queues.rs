@@ -48,6 +48,8 @@ use crate::sys::runtime::{Task, spawn};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a watch checks anyway: its replica may have moved to another node.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The same where time alone may make items available.
+const RIPENING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Most concurrent checks by notified watches, and as many by the others.
 const CONCURRENT_CHECKS_MAX: usize = 128;
 /// Most keys that a client joins or leaves without yielding.
@@ -354,9 +356,10 @@ impl KeyWaiter for BlockedKeyWatcher<'_> {
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
         let (queues, has_counted) = (self.queues, self.last_check_succeeded);
+        let longest = if self.awaited.ripens() { RIPENING_POLL_INTERVAL } else { POLL_INTERVAL_MAX };
         let routine = async {
             if let Some(has_counted) = has_counted {
-                sleep(if has_counted && is_registered { POLL_INTERVAL_MAX } else { POLL_INTERVAL }).await;
+                sleep(if has_counted && is_registered { longest } else { POLL_INTERVAL }).await;
             }
             queues.routine_checks.acquire().await.ok()
         };

@@ -4,6 +4,7 @@
 //! A *step* is about one lookup and change in a tree: a microsecond or two. Estimates are generous and affect no
 //! result.
 
+use bytes::Bytes;
 use steadfast_codec::limits;
 
 use super::CommandSpec;
@@ -42,7 +43,9 @@ enum CommandWorkFormula {
     Keys,
     /// Nothing without a count, and else the same.
     Pop,
-    /// The same, and a scan of strings.
+    /// Nothing, unless an option makes it trim a stream entry by entry: then all that its key holds.
+    Trim,
+    /// The same as `Keys`, and a scan of strings.
     Scan {
         steps: u64,
         steps_per_word: u64,
@@ -64,6 +67,8 @@ impl CommandCost {
     pub(crate) const ARGUMENTS: Self = Self::of(CommandWorkFormula::Fixed(0));
     /// It takes one item, unless a count follows its key.
     pub(crate) const POP: Self = Self::of(CommandWorkFormula::Pop);
+    /// It trims a stream.
+    pub(crate) const TRIM: Self = Self::of(CommandWorkFormula::Trim);
     /// It stores a string again, but leaves a collection in place.
     pub(crate) const STRINGS: Self = Self::of(CommandWorkFormula::Strings);
     /// It may write the longest string.
@@ -116,14 +121,17 @@ impl RedisCall {
                 / STRING_BYTES_PER_STEP
         };
         let collection = |key| keyspace.collection_bytes(self.db, key) / COLLECTION_BYTES_PER_STEP;
+        let heeds_groups = |arg: &Bytes| arg.eq_ignore_ascii_case(b"ACKED") || arg.eq_ignore_ascii_case(b"DELREF");
         let data_steps = match self.cost().work {
             CommandWorkFormula::Fixed(steps) => steps,
             CommandWorkFormula::Strings => self.keys().map(string).sum(),
             CommandWorkFormula::Pop if self.args.len() == 1 => 0,
+            CommandWorkFormula::Trim if !self.args.iter().any(heeds_groups) => 0,
             _ if self.copies_stored_data() => UNBOUNDED_STEPS,
-            CommandWorkFormula::Keys | CommandWorkFormula::Pop | CommandWorkFormula::Scan { .. } => {
-                self.keys().map(|key| string(key) + collection(key)).sum()
-            }
+            CommandWorkFormula::Keys
+            | CommandWorkFormula::Pop
+            | CommandWorkFormula::Trim
+            | CommandWorkFormula::Scan { .. } => self.keys().map(|key| string(key) + collection(key)).sum(),
         };
         self.args.len() as u64 + data_steps + self.string_scan_work_estimate()
     }

@@ -273,6 +273,13 @@ operations![V0_2: [
     &string::delifeq::DELIFEQ,
 ], V0_3: [
     &key::rename::MOVE,
+    &string::delex::DELEX,
+    &string::delex::DIGEST,
+    &string::set::MSETEX,
+    &string::increx::INCREX,
+    &stream::delete::XDELEX,
+    &stream::delete::XACKDEL,
+    &stream::claim::XNACK,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.
@@ -337,6 +344,8 @@ impl KeySpec {
     pub(crate) const PAIRS: Self = Self::range(1, -1, 2);
     /// As many as the first says.
     pub(crate) const COUNTED: Self = Self { numkeys_at: 1, ..Self::NONE };
+    /// As many as the first says, each before a value.
+    pub(crate) const COUNTED_PAIRS: Self = Self { step: 2, ..Self::COUNTED };
     /// As many as the second says.
     pub(crate) const COUNTED_BY_SECOND: Self = Self { numkeys_at: 2, ..Self::NONE };
     /// The first, and those of the options of `SORT`.
@@ -426,7 +435,11 @@ impl KeySpec {
         let skipped = usize::from(first.saturating_sub(1));
         let count = usize::from(numkeys_at).checked_sub(1).and_then(|at| args.get(at));
         let count = count.and_then(|count| args::parse_integer(count)).unwrap_or(0);
-        let more = args.iter().skip(numkeys_at.into()).take(usize::try_from(count).unwrap_or(0));
+        let more = args
+            .iter()
+            .skip(numkeys_at.into())
+            .step_by(usize::from(step.max(1)))
+            .take(usize::try_from(count).unwrap_or(0));
         let named = args.iter().take(end).skip(skipped).step_by(usize::from(step.max(1)));
         let sorted = key::sort::option_keys(if has_sort_options { args } else { &[] });
         let of_streams = if after_streams { stream::read::XreadArgPositions::locate(args).keys } else { 0..0 };
@@ -533,7 +546,7 @@ fn run_call(
 /// delivers, and must be able to drain a stream that is full.
 fn quota_checked_keys(call: &RedisCall) -> Vec<Key> {
     match CommandSpec::by_number(call.operation).map(|it| it.name) {
-        Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
+        Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM" | "XNACK") => Vec::new(),
         _ => call.stored_keys().collect(),
     }
 }

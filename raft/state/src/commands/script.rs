@@ -264,6 +264,9 @@ impl ScriptScratchKeyspace {
             let instead = "Wrong number of args calling Redis command from script";
             if why.kind() == FailureKind::WrongArity { instead.into() } else { why }
         })?;
+        if let Some(args) = call.geosearchstore_args() {
+            return self.validate_and_execute(b"GEOSEARCHSTORE", args);
+        }
         if self.is_read_only && operation.is_write() {
             return Err("Write commands are not allowed from read-only scripts.".into());
         }

@@ -30,6 +30,12 @@ pub struct BlockingKeyAndProbe {
 }
 
 impl BlockingKeyAndProbe {
+    /// Whether something may become available although the key does not change: a pending entry, by being idle.
+    pub fn ripens(&self) -> bool {
+        self.probe.args.len() == 3
+            && CommandSpec::by_number(self.probe.operation).is_some_and(|it| it.name == "XUNREAD")
+    }
+
     fn new(db: Database, key: &Bytes, count: &str, args: &[&[u8]]) -> Self {
         let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.
@@ -87,9 +93,11 @@ impl RedisCall {
             // A consumer's pending entries either exist or not: reading them never blocks.
             return None;
         }
-        let awaited = keys.iter().zip(ids).map(|(key, id)| match group {
-            Some(group) => BlockingKeyAndProbe::new(self.db, key, "XUNREAD", &[key, group]),
-            None => BlockingKeyAndProbe::new(self.db, key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
+        let min_idle = places.min_idle.and_then(|at| args.get(at));
+        let awaited = keys.iter().zip(ids).map(|(key, id)| match (group, min_idle) {
+            (Some(group), Some(min_idle)) => BlockingKeyAndProbe::new(self.db, key, "XUNREAD", &[key, group, min_idle]),
+            (Some(group), None) => BlockingKeyAndProbe::new(self.db, key, "XUNREAD", &[key, group]),
+            (None, _) => BlockingKeyAndProbe::new(self.db, key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
         });
         let timeout = (0 < timeout).then_some(Duration::from_millis(timeout));
         Some(BlockingSpec { timeout, keys: awaited.collect() })

@@ -86,7 +86,7 @@ fn split_synopsis(args: &'static str) -> (Vec<&'static str>, &'static str, Vec<&
 
 fn random_arg(place: &'static str, random: &mut StdRng) -> &'static str {
     let choices: Vec<&str> = match place {
-        "numkeys" | "numfields" => vec!["1"],
+        "numkeys" | "numfields" | "numids" => vec!["1"],
         "error_rate" => vec!["0.1", "1e-9"],
         _ if place.starts_with("key") || place.ends_with("key") => KEYS.to_vec(),
         _ if place.starts_with(|c: char| c.is_ascii_uppercase()) => place.split('|').collect(),

@@ -106,6 +106,21 @@ fn new_command_option_is_refused_until_all_nodes_are_upgraded() {
     assert_eq!(check("DELPREFIX a 9 ALL", ReleaseVersion::V0_3), Ok(()));
     let refused = check("DELPREFIX a 9 ALL", ReleaseVersion::V0_2).unwrap_err().to_string();
     assert!(refused.contains("needs release 0.3 on all nodes"), "{refused}");
+    for command in [
+        "SET a b IFEQ c",
+        "BITOP ONE a b",
+        "HSCAN a 0 NOVALUES",
+        "HSETEX a NX FIELDS 1 b c",
+        "ZRANK a b WITHSCORE",
+        "ZUNION 1 a AGGREGATE COUNT",
+        "XADD a KEEPREF * b c",
+        "XTRIM a MAXLEN 1 ACKED",
+        "XREAD STREAMS a +",
+        "XREADGROUP GROUP a b CLAIM 1 STREAMS c >",
+    ] {
+        assert_eq!(check(command, ReleaseVersion::V0_3), Ok(()), "{command}");
+        assert!(check(command, ReleaseVersion::V0_2).is_err(), "{command}");
+    }
 }
 
 #[test]

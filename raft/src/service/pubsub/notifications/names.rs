@@ -11,7 +11,7 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = Keyspa
     let operation = &*event.operation;
     let names = match event.effect {
         KeyEffect::Put { created, new_deadline } => {
-            let takes_ttl = matches!(operation, "SET" | "SETEX" | "PSETEX" | "INCRBY");
+            let takes_ttl = matches!(operation, "SET" | "SETEX" | "PSETEX" | "MSETEX" | "INCRBY" | "INCRBYFLOAT");
             [
                 created.then(|| (b'n', "new".into())),
                 notification_for_command(operation, new_deadline),
@@ -36,7 +36,7 @@ fn single_notification(class: u8, name: &'static str) -> [Option<KeyspaceEventCl
 
 fn notification_for_command(operation: &str, new_deadline: bool) -> Option<KeyspaceEventClassAndName> {
     let (class, name) = match operation {
-        "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "BITOP" => (b'$', "set"),
+        "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "MSETEX" | "BITOP" => (b'$', "set"),
         "INCR" | "DECR" | "INCRBY" | "DECRBY" => (b'$', "incrby"),
         "SETBIT" | "BITFIELD" => (b'$', "setbit"),
         "PFADD" | "PFMERGE" => (b'$', "pfadd"),
@@ -54,7 +54,7 @@ fn notification_for_command(operation: &str, new_deadline: bool) -> Option<Keysp
         "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT" | "HGETEX" => (b'h', "hexpire"),
         "ZINCRBY" => (b'z', "zincr"),
         "GEOADD" => (b'z', "zadd"),
-        "XREADGROUP" | "XUNREAD" | "XACK" | "XCLAIM" | "XAUTOCLAIM" => return None,
+        "XREADGROUP" | "XUNREAD" | "XACK" | "XNACK" | "XCLAIM" | "XAUTOCLAIM" => return None,
         _ => return Some((event_class_of_command(operation), operation.to_ascii_lowercase().into())),
     };
     Some((class, name.into()))

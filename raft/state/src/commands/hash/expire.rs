@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use steadfast_codec::types::{LogTime, Value};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Value};
 
 use super::HashReadView;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, RedisArgParser, SECOND_MS, parse_integer};
@@ -156,14 +156,19 @@ pub(crate) const HGETDEL: CommandSpec = CommandSpec {
 
 pub(crate) const HSETEX: CommandSpec = CommandSpec {
     name: "HSETEX",
-    synopsis: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
-    summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
+    synopsis: "key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
+    summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do; NX and XX ask the same of the key. Returns whether they were set.",
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Pairs)?);
         Ok(Box::new(move |edit| {
+            if let Some(wanted) = asked.key_must_exist
+                && wanted != edit.get_typed::<Hash>(&key)?.is_some()
+            {
+                return Ok(RedisReply::Integer(0));
+            }
             let (now, (pairs, _)) = (edit.now(), asked.fields.as_chunks());
             let may = edit.update_collection(&key, |hash: &mut Hash| {
                 let exists = |[field, _]: &[Value; 2]| hash.get(field.as_bytes(), now).is_some();
@@ -343,6 +348,7 @@ impl FieldExpiry {
 /// The options of `HGETEX` and `HSETEX`, in any order.
 #[derive(Debug)]
 struct FieldExpiryOptions {
+    key_must_exist: Option<bool>,
     /// Whether all fields must exist, or none.
     must_exist: Option<bool>,
     expiry: Option<FieldExpiry>,
@@ -355,7 +361,7 @@ impl FieldExpiryOptions {
         if args.remaining() < 2 + width as usize {
             return Err(args.arity_error());
         }
-        let (mut must_exist, mut expiry, mut fields) = (None, None, None);
+        let (mut key_must_exist, mut must_exist, mut expiry, mut fields) = (None, None, None, None);
         while 0 < args.remaining() {
             let arg = args.next_bytes()?;
             let option = arg.to_ascii_uppercase();
@@ -368,6 +374,10 @@ impl FieldExpiryOptions {
                 }
                 (b"FNX" | b"FXX", HashFieldArgsKind::Pairs) if must_exist.is_some() => {
                     return Err("Only one of FXX or FNX arguments can be specified".into());
+                }
+                (b"NX" | b"XX", HashFieldArgsKind::Pairs) if key_must_exist.is_none() => {
+                    args.raise_required_release(ReleaseVersion::V0_3);
+                    key_must_exist = Some(option == b"XX");
                 }
                 (b"FNX", HashFieldArgsKind::Pairs) => must_exist = Some(false),
                 (b"FXX", HashFieldArgsKind::Pairs) => must_exist = Some(true),
@@ -385,7 +395,7 @@ impl FieldExpiryOptions {
                 _ => return Err(unknown_argument_error(arg)),
             }
         }
-        Ok(Self { must_exist, expiry, fields: fields.ok_or(FIELDS_MISSING)? })
+        Ok(Self { key_must_exist, must_exist, expiry, fields: fields.ok_or(FIELDS_MISSING)? })
     }
 }
 

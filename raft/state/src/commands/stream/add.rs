@@ -1,12 +1,14 @@
 //! Adding and removing stream entries.
 
-use std::ops::Range;
+use std::ops::{Bound, Range, RangeBounds};
 
 use steadfast_codec::limits;
 
+use super::delete::ReferencePolicy;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -15,40 +17,46 @@ use crate::values::stream::{Stream, StreamMetadata, entry_fits_value_size_limit}
 
 pub(crate) const XADD: CommandSpec = CommandSpec {
     name: "XADD",
-    synopsis: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
+    synopsis: "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
     summary: "Appends an entry to a stream and returns its ID; * generates one.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandCost::ARGUMENTS.short_reply(),
+    cost: CommandCost::TRIM.short_reply(),
     handler: CommandHandler::Write(parse_xadd),
 };
 
 pub(crate) const XTRIM: CommandSpec = CommandSpec {
     name: "XTRIM",
-    synopsis: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
-    summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
+    synopsis: "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]",
+    summary: "Trims a stream to a maximum length or minimum ID, approximately with ~, and with the options of XDELEX. Returns the number of entries removed.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandCost::ARGUMENTS.short_reply(),
+    cost: CommandCost::TRIM.short_reply(),
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         if args.remaining() < 2 {
             return Err(args.arity_error());
         }
-        let (mut trimming, mut limit) = (None, None);
+        let (mut trimming, mut limit, mut policy) = (None, None, None);
         while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "MAXLEN" | "MINID" if 0 < args.remaining() => {
                     StreamTrimOptions::parse_threshold(&mut trimming, &option, args)?
                 }
                 "LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
+                _ if policy.is_none() => {
+                    policy = Some(ReferencePolicy::from_option(option.as_bytes(), args).ok_or(SYNTAX_ERROR)?)
+                }
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         let none = Failure::invalid_argument("syntax error, XTRIM must be called with a trimming strategy");
         let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?.ok_or(none)?;
         Ok(Box::new(move |edit| {
-            edit.update_collection(&key, |stream: &mut Stream| Ok(RedisReply::from_count(trim.apply(stream))))
+            let (policy, visits) = (policy.unwrap_or_default(), edit.visit_budget());
+            edit.update_collection(&key, |stream: &mut Stream| {
+                Ok(RedisReply::from_count(trim.apply(stream, policy, visits)))
+            })
         }))
     }),
 };
@@ -201,7 +209,7 @@ impl StreamTrimOptions {
     }
 
     /// Trims a stream, and returns how many entries are gone.
-    fn apply(self, stream: &mut Stream) -> usize {
+    fn apply(self, stream: &mut Stream, policy: ReferencePolicy, mut visits: ItemVisitBudget<'_>) -> usize {
         let all = stream.all_entry_positions();
         let mut count = match self.threshold {
             TrimThreshold::MaxLen(keeps) => all.len().saturating_sub(keeps),
@@ -211,8 +219,34 @@ impl StreamTrimOptions {
         if self.is_approximate && (count < all.len() || limit < count) {
             count = count.min(limit) / NODE_ENTRIES * NODE_ENTRIES;
         }
-        stream.remove_range(all.start..all.start + count);
-        count
+        let groups = policy.groups(stream);
+        if groups.is_empty() {
+            stream.remove_range(all.start..all.start + count);
+            return count;
+        }
+        let mut last = match self.threshold {
+            TrimThreshold::MinId(id) => Bound::Excluded(id),
+            TrimThreshold::MaxLen(_) => Bound::Unbounded,
+        };
+        // Or each call would visit all that a slow group has yet to read.
+        let read = groups.iter().map(|group| group.last_delivered).min();
+        if let Some(read) =
+            read.filter(|read| policy == ReferencePolicy::OnlyAcknowledged && (Bound::Unbounded, last).contains(read))
+        {
+            last = Bound::Included(read);
+        }
+        let (mut next, mut removed) = (Some(StreamEntryId::ZERO), 0);
+        // Out of visits it stops, since an entry may have been added already.
+        while removed < count && visits.charge(groups.len()).is_ok() {
+            let found = next.and_then(|from| stream.entries(stream.range_of_ids(&(from..=StreamEntryId::MAX))).next());
+            let Some(id) = found.map(|it| it.id).filter(|id| (Bound::Unbounded, last).contains(id)) else { break };
+            if policy.release(stream, &groups, id) {
+                stream.remove_range(stream.range_of_ids(&(id..=id)));
+                removed += 1;
+            }
+            next = id.successor();
+        }
+        removed
     }
 }
 
@@ -225,7 +259,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
     if args.remaining() < 3 {
         return Err(args.arity_error());
     }
-    let (mut makes, mut trimming, mut limit) = (true, None, None);
+    let (mut makes, mut trimming, mut limit, mut policy) = (true, None, None, None);
     let wanted = loop {
         let arg = args.next_bytes()?;
         match arg.to_ascii_uppercase().as_slice() {
@@ -233,7 +267,10 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
             b"MAXLEN" if 0 < args.remaining() => StreamTrimOptions::parse_threshold(&mut trimming, "MAXLEN", args)?,
             b"MINID" if 0 < args.remaining() => StreamTrimOptions::parse_threshold(&mut trimming, "MINID", args)?,
             b"LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
-            _ => break XaddIdSpec::parse(arg)?,
+            option => match ReferencePolicy::from_option(option, args) {
+                Some(named) if policy.is_none() => policy = Some(named),
+                Some(_) | None => break XaddIdSpec::parse(arg)?,
+            },
         }
     };
     let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?;
@@ -255,7 +292,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
         if !makes && edit.get_typed::<Stream>(&key)?.is_none() {
             return Ok(RedisReply::Nil);
         }
-        let now = edit.now();
+        let (now, visits) = (edit.now(), edit.visit_budget());
         edit.update_collection(&key, |stream: &mut Stream| {
             let last = stream.metadata().last_id;
             if last == StreamEntryId::MAX {
@@ -270,7 +307,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
             let id = id.ok_or("The ID specified in XADD is equal or smaller than the target stream top item")?;
             stream.append_entry(id, &fields);
             if let Some(trim) = trim {
-                trim.apply(stream);
+                trim.apply(stream, policy.unwrap_or_default(), visits);
             }
             Ok(id.to_reply())
         })
@@ -283,7 +320,7 @@ impl Stream {
     }
 
     /// Deletes an entry. Returns whether it was there.
-    fn delete_entry(&mut self, id: StreamEntryId) -> bool {
+    pub(super) fn delete_entry(&mut self, id: StreamEntryId) -> bool {
         let places = self.range_of_ids(&(id..=id));
         let was_there = !places.is_empty();
         if was_there {
@@ -311,13 +348,14 @@ mod tests {
         (1..=500).for_each(|ms| stream.append_entry(StreamEntryId::new(ms, 0), &field));
         let trim =
             |is_approximate, limit| StreamTrimOptions { threshold: TrimThreshold::MaxLen(55), is_approximate, limit };
-        assert_eq!(trim(true, 250).apply(&mut stream), 200);
-        assert_eq!(trim(true, 0).apply(&mut stream), 200);
-        assert_eq!(trim(true, 0).apply(&mut stream), 0);
-        assert_eq!(trim(false, 0).apply(&mut stream), 45);
+        let (keep, visits) = (ReferencePolicy::Keep, ItemVisitBudget { left: 0, taken: None });
+        assert_eq!(trim(true, 250).apply(&mut stream, keep, visits), 200);
+        assert_eq!(trim(true, 0).apply(&mut stream, keep, visits), 200);
+        assert_eq!(trim(true, 0).apply(&mut stream, keep, visits), 0);
+        assert_eq!(trim(false, 0).apply(&mut stream, keep, visits), 45);
         assert_eq!(stream.first_entry().map(|it| it.id), Some(StreamEntryId::new(446, 0)));
         let all =
             StreamTrimOptions { threshold: TrimThreshold::MinId(StreamEntryId::MAX), is_approximate: true, limit: 0 };
-        assert_eq!((all.apply(&mut stream), stream.len()), (55, 0));
+        assert_eq!((all.apply(&mut stream, keep, visits), stream.len()), (55, 0));
     }
 }

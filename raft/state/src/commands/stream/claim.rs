@@ -6,14 +6,15 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime};
 
 use super::add::parse_ids;
+use super::delete::parse_counted_ids;
 use super::{no_group_error, parse_group_or_consumer_name};
-use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer, truncate_for_error};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
-use crate::values::stream::group::{ConsumerGroup, PendingEntry};
+use crate::values::stream::group::{ConsumerGroup, NEVER, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, StreamEntry, TOO_LARGE_HINT};
 
@@ -73,6 +74,14 @@ pub(crate) const XAUTOCLAIM: CommandSpec = CommandSpec {
     ..XCLAIM
 };
 
+pub(crate) const XNACK: CommandSpec = CommandSpec {
+    name: "XNACK",
+    synopsis: "key group SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]",
+    summary: "Gives pending entries back, for any consumer to claim at once. SILENT lowers their delivery count and FATAL makes it the greatest. Returns their number.",
+    handler: CommandHandler::Write(parse_xnack),
+    ..XACK
+};
+
 /// Default count of `XAUTOCLAIM`. It scans up to `VISITS_EACH` entries for each.
 const COUNT_DEFAULT: usize = 100;
 /// The largest count that Redis accepts.
@@ -96,7 +105,7 @@ fn pending_summary(stream: &Stream, group: ConsumerGroup) -> RedisReply {
         found.map_or(RedisReply::Nil, |(id, _)| id.to_reply())
     };
     let (first, last) = (id(places.start), id(end.saturating_sub(1)));
-    let consumers = stream.consumers(group).into_iter().filter_map(|(name, consumer)| {
+    let consumers = stream.listed_consumers(group).into_iter().filter_map(|(name, consumer)| {
         let count = stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len();
         let number = RedisReply::Bytes(count.to_string().into());
         (0 < count).then(|| RedisReply::List(vec![RedisReply::Bytes(name.to_bytes()), number]))
@@ -105,7 +114,7 @@ fn pending_summary(stream: &Stream, group: ConsumerGroup) -> RedisReply {
     RedisReply::List(vec![RedisReply::from_count(count), first, last, consumers])
 }
 
-fn idle_ms(now: LogTime, then: LogTime) -> u64 {
+pub(super) fn idle_ms(now: LogTime, then: LogTime) -> u64 {
     now.0.saturating_sub(then.0)
 }
 
@@ -139,7 +148,9 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
             let name = all.iter().find(|(_, it)| it.number == pending.consumer);
             let name = name.map_or(RedisReply::Nil, |(name, _)| RedisReply::Bytes(name.to_bytes()));
             if least_idle <= since {
-                let (since, times) = (integer_reply(since), integer_reply(pending.delivery_count));
+                let is_released = pending.delivered_at == NEVER && name == RedisReply::Bytes(Bytes::new());
+                let since = if is_released { RedisReply::Integer(-1) } else { integer_reply(since) };
+                let times = integer_reply(pending.delivery_count);
                 let row = RedisReply::List(vec![id.to_reply(), name, since, times]);
                 rows.push(room.charge_reply(row, TOO_LARGE_HINT)?);
             }
@@ -332,6 +343,48 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Fai
             let gone = gone.into_iter().map(StreamEntryId::to_reply).collect();
             let next = next.unwrap_or_default().to_reply();
             Ok(RedisReply::List(vec![next, RedisReply::List(outputs), RedisReply::List(gone)]))
+        })
+    }))
+}
+
+fn parse_xnack(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+    let (key, name) = (args.next_key()?, parse_group_or_consumer_name(args)?);
+    let recount: fn(u64) -> u64 = match args.next_word_uppercased().as_deref() {
+        Some("SILENT") => |count| count.saturating_sub(1),
+        Some("FAIL") => |count| count,
+        Some("FATAL") => |_| i64::MAX.unsigned_abs(),
+        _ => return Err(Failure::invalid_argument("mode must be SILENT, FAIL, or FATAL")),
+    };
+    let (mut ids, mut retry_count, mut force) = (None, None, false);
+    while 0 < args.remaining() {
+        let arg = args.next_bytes()?;
+        match arg.to_ascii_uppercase().as_slice() {
+            b"IDS" if 0 < args.remaining() => {
+                let too_few = "number of IDs doesn't match numids";
+                ids = Some(parse_counted_ids(args, "numids must be a positive integer", too_few)?);
+            }
+            b"RETRYCOUNT" if 0 < args.remaining() => {
+                let count = u64::try_from(args.next_integer()?);
+                retry_count = Some(count.or(Err("Invalid RETRYCOUNT value, must be >= 0"))?);
+            }
+            b"FORCE" => force = true,
+            _ => return Err(format!("Unrecognized XNACK option '{}'", truncate_for_error(arg)).into()),
+        }
+    }
+    let ids = ids.ok_or(Failure::invalid_argument("syntax error, expected IDS keyword"))?;
+    Ok(Box::new(move |edit| {
+        edit.update_collection(&key, |stream: &mut Stream| {
+            let (_, group) = require_group(Some(stream), &key, &name)?;
+            let mut released = 0;
+            for id in ids {
+                let before = stream.pending_entry(group, id).map(|it| it.delivery_count);
+                let Some(before) = before.or_else(|| stream.entry(id).filter(|_| force).map(|_| 0)) else { continue };
+                let delivery_count = retry_count.unwrap_or_else(|| recount(before));
+                let consumer = stream.holder_of_released(group).number;
+                stream.assign_pending(group, id, PendingEntry { consumer, delivered_at: NEVER, delivery_count });
+                released += 1;
+            }
+            Ok(RedisReply::Integer(released))
         })
     }))
 }

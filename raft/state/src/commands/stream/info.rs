@@ -1,6 +1,6 @@
 //! `XINFO`: a stream's metadata.
 
-use steadfast_codec::types::LogTime;
+use steadfast_codec::types::ReleaseVersion;
 
 use super::add::{NO_SUCH_KEY, NODE_ENTRIES};
 use super::claim::integer_reply;
@@ -12,6 +12,7 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, StreamConsumer};
@@ -36,7 +37,7 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
                     let stream = view.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
                     match full {
                         None => Ok(stream_info(stream)),
-                        Some(count) => full_stream_info(stream, count, view.reply_budget()),
+                        Some(count) => full_stream_info(stream, count, view),
                     }
                 }))
             }
@@ -53,10 +54,9 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
                     let (stream, mut room) = (view.get_typed::<Stream>(&key)?, view.reply_budget());
                     let stream = stream.ok_or(NO_SUCH_KEY)?;
                     let found = stream.group(&group).ok_or_else(|| no_such_group(&key, &group))?;
-                    let consumers = stream.consumers(found).into_iter();
-                    let consumers = consumers.map(|(name, it)| {
-                        room.charge_reply(consumer_info(stream, name, it, view.now()), TOO_LARGE_HINT)
-                    });
+                    let consumers = stream.listed_consumers(found).into_iter();
+                    let consumers = consumers
+                        .map(|(name, it)| room.charge_reply(consumer_info(stream, name, it, view), TOO_LARGE_HINT));
                     Ok(RedisReply::List(consumers.collect::<Result<_, _>>()?))
                 }))
             }
@@ -122,7 +122,7 @@ fn stream_info(stream: &Stream) -> RedisReply {
 fn group_info(stream: &Stream, name: SequenceItemRef<'_>, group: ConsumerGroup) -> RedisReply {
     map_reply([
         ("name", RedisReply::Bytes(name.to_bytes())),
-        ("consumers", RedisReply::from_count(stream.consumers(group).len())),
+        ("consumers", RedisReply::from_count(stream.listed_consumers(group).len())),
         (
             "pending",
             RedisReply::from_count(stream.pending_range(group, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len()),
@@ -133,33 +133,46 @@ fn group_info(stream: &Stream, name: SequenceItemRef<'_>, group: ConsumerGroup) 
     ])
 }
 
-fn consumer_info(stream: &Stream, name: SequenceItemRef<'_>, consumer: StreamConsumer, now: LogTime) -> RedisReply {
-    map_reply([
-        ("name", RedisReply::Bytes(name.to_bytes())),
-        (
-            "pending",
-            RedisReply::from_count(
-                stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len(),
+fn consumer_info(
+    stream: &Stream,
+    name: SequenceItemRef<'_>,
+    consumer: StreamConsumer,
+    view: &KeyspaceReadView<'_>,
+) -> RedisReply {
+    let idle = integer_reply(view.now().0.saturating_sub(consumer.seen_at.0));
+    // A read that finds nothing is not recorded, so the two times are the same.
+    let inactive = (ReleaseVersion::V0_3 <= view.release()).then(|| ("inactive", idle.clone()));
+    map_reply(
+        [
+            ("name", RedisReply::Bytes(name.to_bytes())),
+            (
+                "pending",
+                RedisReply::from_count(
+                    stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len(),
+                ),
             ),
-        ),
-        ("idle", integer_reply(now.0.saturating_sub(consumer.seen_at.0))),
-    ])
+            ("idle", idle),
+        ]
+        .into_iter()
+        .chain(inactive),
+    )
 }
 
 /// Returns the full reply, with up to `count` entries of each kind.
-fn full_stream_info(stream: &Stream, count: usize, mut room: ReplyBudget) -> Result<RedisReply, Failure> {
+fn full_stream_info(stream: &Stream, count: usize, view: &KeyspaceReadView<'_>) -> Result<RedisReply, Failure> {
+    let mut room = view.reply_budget();
     let entries = Stream::entries_reply(stream.entries(stream.all_entry_positions()).take(count), &mut room)?;
     let groups = stream.groups().into_iter();
-    let groups = groups.map(|(name, group)| full_group_info(stream, name, group, count, &mut room));
+    let groups = groups.map(|group| full_group_info(stream, group, count, view.release(), &mut room));
     let groups = RedisReply::List(groups.collect::<Result<_, _>>()?);
     Ok(map_reply(common_info_fields(stream).into_iter().chain([("entries", entries), ("groups", groups)])))
 }
 
 fn full_group_info(
     stream: &Stream,
-    name: SequenceItemRef<'_>,
-    group: ConsumerGroup,
+    (name, group): (SequenceItemRef<'_>, ConsumerGroup),
     count: usize,
+    release: ReleaseVersion,
     room: &mut ReplyBudget,
 ) -> Result<RedisReply, Failure> {
     let (every, consumers) = (StreamEntryId::ZERO..=StreamEntryId::MAX, stream.consumers(group));
@@ -178,20 +191,22 @@ fn full_group_info(
         room.charge_reply(RedisReply::List(row), TOO_LARGE_HINT)
     });
     let pending = RedisReply::List(pending.collect::<Result<_, _>>()?);
-    let consumers = consumers.iter().map(|(name, consumer)| {
-        let taken = stream.consumer_pending_range(*consumer, &every);
+    let consumers = stream.listed_consumers(group).into_iter().map(|(name, consumer)| {
+        let taken = stream.consumer_pending_range(consumer, &every);
         let (pel_count, ids) = (RedisReply::from_count(taken.len()), stream.consumer_pending_ids(taken).take(count));
         let pending = ids.filter_map(|id| Some((id, stream.pending_entry(group, id)?)));
         let pending = pending.map(|(id, it)| {
             let row = vec![id.to_reply(), integer_reply(it.delivered_at.0), integer_reply(it.delivery_count)];
             room.charge_reply(RedisReply::List(row), TOO_LARGE_HINT)
         });
-        Ok(map_reply([
-            ("name", RedisReply::Bytes(name.to_bytes())),
-            ("seen-time", integer_reply(consumer.seen_at.0)),
+        let seen = integer_reply(consumer.seen_at.0);
+        let mut parts = vec![("name", RedisReply::Bytes(name.to_bytes())), ("seen-time", seen.clone())];
+        parts.extend((ReleaseVersion::V0_3 <= release).then_some(("active-time", seen)));
+        parts.extend([
             ("pel-count", pel_count),
             ("pending", RedisReply::List(pending.collect::<Result<_, Failure>>()?)),
-        ]))
+        ]);
+        Ok(map_reply(parts))
     });
     let consumers = RedisReply::List(consumers.collect::<Result<_, Failure>>()?);
     Ok(map_reply([

@@ -9,6 +9,7 @@ use crate::failure::{Failure, FailureKind};
 
 pub mod add;
 pub mod claim;
+pub mod delete;
 pub mod export;
 pub mod info;
 pub mod manage;

@@ -3,13 +3,14 @@
 //! Both reply at once, with nil if there is nothing. For a blocked client, the caller retries: see
 //! [`crate::commands::wait`].
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
+use super::claim::{idle_ms, integer_reply};
 use super::{no_group_error, parse_group_or_consumer_name};
-use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
@@ -25,7 +26,7 @@ use crate::values::stream::{Stream, StreamEntry, TOO_LARGE_HINT};
 pub(crate) const XREAD: CommandSpec = CommandSpec {
     name: "XREAD",
     synopsis: "[COUNT count] [BLOCK timeout] STREAMS key [key ...] id [id ...]",
-    summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
+    summary: "Returns up to count entries per stream after the given IDs; $ means only new ones, and + the last. BLOCK waits up to that many milliseconds.",
     category: AclCategory::Stream,
     keys: KeySpec::AFTER_STREAMS,
     cost: CommandCost::KEYS,
@@ -35,8 +36,15 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget()));
             for (key, after) in &streams {
                 let Some(stream) = view.get_typed::<Stream>(key)? else { continue };
-                let XreadStart::Id(id) = after else { continue };
-                let entries = stream.entries(stream.range_after(*id)).take(count);
+                let places = match after {
+                    XreadStart::Id(id) => stream.range_after(*id),
+                    XreadStart::BeforeLast => {
+                        let all = stream.all_entry_positions();
+                        all.end - all.len().min(1)..all.end
+                    }
+                    XreadStart::Last | XreadStart::Undelivered => continue,
+                };
+                let entries = stream.entries(places).take(count);
                 let entries = page.add_while_fits(entries.map(StreamEntry::to_reply))?;
                 if !entries.is_empty() {
                     read.push((key.into(), RedisReply::List(entries)));
@@ -49,8 +57,8 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
 
 pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
     name: "XREADGROUP",
-    synopsis: "GROUP group consumer [COUNT count] [BLOCK timeout] [NOACK] STREAMS key [key ...] id [id ...]",
-    summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
+    synopsis: "GROUP group consumer [COUNT count] [BLOCK timeout] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]",
+    summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID. CLAIM delivers idle pending entries first.",
     category: AclCategory::Stream,
     keys: KeySpec::AFTER_STREAMS,
     cost: CommandCost::KEYS,
@@ -59,7 +67,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
         let none = "Missing GROUP option for XREADGROUP";
         let (group, consumer) = asked.group.ok_or(none)?;
         let count = asked.count.min(DELIVERED_MAX);
-        let reader = ConsumerGroupReader { group, consumer, noack: asked.noack, count };
+        let reader = ConsumerGroupReader { group, consumer, noack: asked.noack, count, min_idle_ms: asked.min_idle_ms };
         Ok(Box::new(move |edit| {
             for (key, _) in &asked.streams {
                 reader.find_group(edit.get_typed::<Stream>(key)?, key)?;
@@ -77,31 +85,41 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
 
 pub(crate) const XUNREAD: CommandSpec = CommandSpec {
     name: "XUNREAD",
-    synopsis: "key group",
-    summary: "Returns the number of entries not yet delivered to a group.",
+    synopsis: "key group [min-idle-time]",
+    summary: "Returns the number of entries not yet delivered to a group, plus any that have been pending for that long.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
+        let min_idle_ms = (0 < args.remaining()).then(|| parse_min_idle_ms(args)).transpose()?;
         Ok(Box::new(move |view| {
             // A key of another type has no such group either: that unblocks its consumers.
             let found = view.get(&key).and_then(Stream::from_stored);
             let found = found.and_then(|stream| Some((stream, stream.group(&group)?)));
             let (stream, group) = found.ok_or_else(|| no_group_error(&key, &group))?;
-            Ok(RedisReply::from_count(stream.range_after(group.last_delivered).len()))
+            let mut count = stream.range_after(group.last_delivered).len();
+            if let Some(min_idle_ms) = min_idle_ms {
+                view.visit_budget().charge(stream.pending_range(group, &EVERY_ID).len().min(CLAIM_VISITS_MAX))?;
+                count += stream.idle_entries(group, min_idle_ms, view.now()).count();
+            }
+            Ok(RedisReply::from_count(count))
         }))
     }),
 };
 
 /// Most entries per stream in one delivery: their pending records stay below the value size limit.
 const DELIVERED_MAX: usize = 10_000;
+/// Most pending entries, from the lowest id, among which `CLAIM` looks for idle ones. It does so on every read.
+const CLAIM_VISITS_MAX: usize = 10_000;
+const EVERY_ID: RangeInclusive<StreamEntryId> = StreamEntryId::ZERO..=StreamEntryId::MAX;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct XreadArgPositions {
     /// The blocking timeout.
     pub wait_timeout: Option<usize>,
     pub group: Option<usize>,
+    pub min_idle: Option<usize>,
     /// The keys: the first half of what follows `STREAMS`. The ids follow them.
     pub keys: Range<usize>,
 }
@@ -120,6 +138,9 @@ impl XreadArgPositions {
                 3
             } else if is(b"BLOCK") {
                 places.wait_timeout = Some(value);
+                2
+            } else if is(b"CLAIM") {
+                places.min_idle = Some(value);
                 2
             } else if is(b"COUNT") {
                 2
@@ -142,6 +163,8 @@ enum XreadStart {
     Id(StreamEntryId),
     /// The stream's last entry, so nothing is returned.
     Last,
+    /// The entry before that.
+    BeforeLast,
     /// The group's last delivered entry.
     Undelivered,
 }
@@ -150,6 +173,7 @@ enum XreadStart {
 struct XreadArgs {
     count: usize,
     noack: bool,
+    min_idle_ms: Option<u64>,
     /// The names of a group and of a consumer.
     group: Option<(Bytes, Bytes)>,
     streams: Vec<(Key, XreadStart)>,
@@ -157,7 +181,7 @@ struct XreadArgs {
 
 impl XreadArgs {
     fn parse(args: &mut RedisArgParser<'_>, for_group: bool) -> Result<Self, Failure> {
-        let (mut count, mut noack, mut group) = (usize::MAX, false, None);
+        let (mut count, mut noack, mut group, mut min_idle_ms) = (usize::MAX, false, None, None);
         if args.remaining() < if for_group { 6 } else { 3 } {
             return Err(args.arity_error());
         }
@@ -179,6 +203,10 @@ impl XreadArgs {
                     return Err("The NOACK option is only supported by XREADGROUP. You called XREAD instead.".into());
                 }
                 "NOACK" => noack = true,
+                "CLAIM" if !for_group => {
+                    return Err("The CLAIM option is only supported by XREADGROUP. You called XREAD instead.".into());
+                }
+                "CLAIM" if 0 < args.remaining() => min_idle_ms = Some(parse_min_idle_ms(args)?),
                 "STREAMS" if 0 < args.remaining() => break,
                 _ => return Err(SYNTAX_ERROR),
             }
@@ -193,18 +221,29 @@ impl XreadArgs {
             b"$" => Ok(XreadStart::Last),
             b">" if for_group => Ok(XreadStart::Undelivered),
             b">" => Err("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
+            b"+" if !for_group => {
+                args.raise_required_release(ReleaseVersion::V0_3);
+                Ok(XreadStart::BeforeLast)
+            }
             id => StreamEntryId::parse(id, 0).map(XreadStart::Id),
         }
         };
         let streams = keys.into_iter().map(|key| Ok((key, after()?)));
         let streams = streams.collect::<Result<_, Failure>>()?;
-        Ok(Self { count, noack, group, streams })
+        Ok(Self { count, noack, min_idle_ms, group, streams })
     }
+}
+
+fn parse_min_idle_ms(args: &mut RedisArgParser<'_>) -> Result<u64, Failure> {
+    args.raise_required_release(ReleaseVersion::V0_3);
+    let ms = parse_integer(args.next_bytes()?);
+    let ms = ms.ok_or(Failure::invalid_argument("min-idle-time is not an integer or out of range"))?;
+    u64::try_from(ms).or(Err(Failure::invalid_argument("min-idle-time must be a positive integer")))
 }
 
 /// Parses the blocking timeout in milliseconds. 0 is for ever.
 pub(crate) fn parse_block_ms(text: &[u8]) -> Result<u64, Failure> {
-    let ms = crate::commands::args::parse_integer(text);
+    let ms = parse_integer(text);
     let ms = ms.ok_or(Failure::invalid_argument("timeout is not an integer or out of range"))?;
     u64::try_from(ms).or(Err(Failure::invalid_argument("timeout is negative")))
 }
@@ -247,6 +286,8 @@ struct ConsumerGroupReader {
     /// Whether entries are acknowledged on delivery.
     noack: bool,
     count: usize,
+    /// With `CLAIM`: how long a pending entry must have been idle to be delivered again.
+    min_idle_ms: Option<u64>,
 }
 
 impl ConsumerGroupReader {
@@ -263,16 +304,19 @@ impl ConsumerGroupReader {
         after: XreadStart,
         page: &mut XreadPageBudget,
     ) -> Result<Option<Vec<RedisReply>>, Failure> {
-        let now = edit.now();
-        edit.update_collection(key, |stream: &mut Stream| {
-            let group = self.find_group(Some(stream), key)?;
-            match after {
-                XreadStart::Id(id) => {
-                    let (entries, ids) = self.read_pending(stream, group, id, page)?;
-                    self.record_redelivery(stream, group, ids, now);
-                    Ok(Some(entries))
-                }
-                XreadStart::Undelivered | XreadStart::Last => self.read_new(stream, group, page, now),
+        let (now, stream) = (edit.now(), edit.get_typed::<Stream>(key)?);
+        let group = self.find_group(stream, key)?;
+        let is_new = stream.is_some_and(|stream| stream.consumer(group, &self.consumer).is_none());
+        let is_announced = is_new && ReleaseVersion::V0_3 <= edit.release();
+        edit.set_event_name(if is_announced { "XGROUP-CREATECONSUMER" } else { "XREADGROUP" });
+        edit.update_collection(key, |stream: &mut Stream| match after {
+            XreadStart::Id(id) => {
+                let (entries, ids) = self.read_pending(stream, group, id, page)?;
+                self.record_redelivery(stream, group, ids, now);
+                Ok(Some(entries))
+            }
+            XreadStart::Undelivered | XreadStart::Last | XreadStart::BeforeLast => {
+                self.read_new(stream, group, page, now)
             }
         })
     }
@@ -310,6 +354,37 @@ impl ConsumerGroupReader {
         }
     }
 
+    /// Takes over the entries that have been idle longest, with `CLAIM`.
+    fn claim_idle(
+        &self,
+        stream: &mut Stream,
+        group: ConsumerGroup,
+        page: &mut XreadPageBudget,
+        now: LogTime,
+    ) -> Result<Vec<RedisReply>, Failure> {
+        let Some(min_idle_ms) = self.min_idle_ms else { return Ok(Vec::new()) };
+        let mut idle: Vec<_> = stream.idle_entries(group, min_idle_ms, now).collect();
+        idle.sort_by_key(|(_, pending)| pending.delivered_at);
+        let replies = idle.iter().take(self.count).map(|(entry, pending)| {
+            self.entry_reply(*entry, idle_ms(now, pending.delivered_at), pending.delivery_count)
+        });
+        let taken = page.add_while_fits(replies)?;
+        let ids: Vec<_> = idle[..taken.len()].iter().map(|(entry, _)| entry.id).collect();
+        if !ids.is_empty() {
+            self.record_redelivery(stream, group, ids, now);
+        }
+        Ok(taken)
+    }
+
+    /// With `CLAIM`, an entry comes with how long it was idle and how often it was delivered before.
+    fn entry_reply(&self, entry: StreamEntry<'_>, idle_ms: u64, deliveries: u64) -> RedisReply {
+        let mut reply = entry.to_reply();
+        if let (Some(_), RedisReply::List(parts)) = (self.min_idle_ms, &mut reply) {
+            parts.extend([idle_ms, deliveries].map(integer_reply));
+        }
+        reply
+    }
+
     fn read_new(
         &self,
         stream: &mut Stream,
@@ -317,11 +392,12 @@ impl ConsumerGroupReader {
         page: &mut XreadPageBudget,
         now: LogTime,
     ) -> Result<Option<Vec<RedisReply>>, Failure> {
+        let mut claimed = self.claim_idle(stream, group, page, now)?;
         let places = stream.range_after(group.last_delivered);
-        let entries = stream.entries(places.clone()).take(self.count);
-        let taken = page.add_while_fits(entries.map(StreamEntry::to_reply))?;
+        let entries = stream.entries(places.clone()).take(self.count - claimed.len());
+        let taken = page.add_while_fits(entries.map(|entry| self.entry_reply(entry, 0, 0)))?;
         if taken.is_empty() {
-            return Ok(None);
+            return Ok(Some(claimed).filter(|claimed| !claimed.is_empty()));
         }
         let places = places.start..places.start + taken.len();
         let ids: Vec<_> = stream.entries(places).map(|it| it.id).collect();
@@ -330,11 +406,24 @@ impl ConsumerGroupReader {
         for id in ids.iter().filter(|_| !self.noack) {
             stream.assign_pending(group, *id, PendingEntry { consumer, delivered_at: now, delivery_count: 1 });
         }
-        Ok(Some(taken))
+        claimed.extend(taken);
+        Ok(Some(claimed))
     }
 }
 
 impl Stream {
+    /// Returns a group's pending entries that still exist and have been idle for so long.
+    fn idle_entries(
+        &self,
+        group: ConsumerGroup,
+        min_idle_ms: u64,
+        now: LogTime,
+    ) -> impl Iterator<Item = (StreamEntry<'_>, PendingEntry)> {
+        let pending = self.pending_entries(self.pending_range(group, &EVERY_ID)).take(CLAIM_VISITS_MAX);
+        let idle = pending.filter(move |(_, it)| min_idle_ms <= idle_ms(now, it.delivered_at));
+        idle.filter_map(|(id, it)| Some((self.entry(id)?, it)))
+    }
+
     /// Records the delivery of these entries to a group.
     fn advance_group(&mut self, name: &[u8], mut group: ConsumerGroup, ids: &[StreamEntryId]) -> ConsumerGroup {
         for id in ids {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Key, ReleaseVersion};
 
 use super::{read_string_zero_padded, replace_keep_ttl, resolve_range};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
@@ -122,24 +122,24 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
 
 pub(crate) const BITOP: CommandSpec = CommandSpec {
     name: "BITOP",
-    synopsis: "AND|OR|XOR|NOT destination key [key ...]",
+    synopsis: "AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key ...]",
     summary: "Stores the result of a bitwise operation and returns its length.",
     category: AclCategory::Bitmap,
     keys: KeySpec::ALL_FROM_SECOND,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
-        let combine: fn(u8, u8) -> u8 = match args.next_word_uppercased().as_deref() {
-            Some("AND") => |a, b| a & b,
-            Some("OR") => |a, b| a | b,
-            Some("XOR") => |a, b| a ^ b,
-            Some("NOT") => |a, _| !a,
-            Some(_) => return Err(SYNTAX_ERROR),
-            None => return Err(args.arity_error()),
-        };
-        let is_not = combine(0, 0) != 0;
+        let name = args.next_word_uppercased().ok_or_else(|| args.arity_error())?;
+        let combine = bitwise_operator(&name).ok_or(SYNTAX_ERROR)?;
+        if !matches!(name.as_str(), "AND" | "OR" | "XOR" | "NOT") {
+            args.raise_required_release(ReleaseVersion::V0_3);
+        }
         let (destination, keys) = (args.next_key()?, args.remaining_keys()?);
-        if is_not && 1 < keys.len() {
-            return Err("BITOP NOT must be called with a single source key.".into());
+        match (name.as_str(), keys.len()) {
+            ("NOT", 2..) => return Err("BITOP NOT must be called with a single source key.".into()),
+            ("DIFF" | "DIFF1" | "ANDOR", 1) => {
+                return Err(format!("BITOP {name} must be called with at least two source keys.").into());
+            }
+            _ => {}
         }
         Ok(Box::new(move |edit| {
             let value = |key| Ok(edit.get_string(key)?.map_or(&[][..], StoredString::value_bytes));
@@ -148,7 +148,7 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
             let byte = |at: usize| {
                 let mut bytes = values.iter().map(|value| value.get(at).copied().unwrap_or(0));
                 let first = bytes.next().unwrap_or(0);
-                if is_not { !first } else { bytes.fold(first, combine) }
+                combine(first, &mut bytes)
             };
             let result: Vec<u8> = (0..len).map(byte).collect();
             edit.remove(&destination);
@@ -159,6 +159,26 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
         }))
     }),
 };
+
+/// Combines a byte of the first source with those of the others.
+type BitwiseOperator = fn(u8, &mut dyn Iterator<Item = u8>) -> u8;
+
+fn bitwise_operator(name: &str) -> Option<BitwiseOperator> {
+    Some(match name {
+        "AND" => |first, others| others.fold(first, |a, b| a & b),
+        "OR" => |first, others| others.fold(first, |a, b| a | b),
+        "XOR" => |first, others| others.fold(first, |a, b| a ^ b),
+        "NOT" => |first, _| !first,
+        "DIFF" => |first, others| first & !others.fold(0, |a, b| a | b),
+        "DIFF1" => |first, others| !first & others.fold(0, |a, b| a | b),
+        "ANDOR" => |first, others| first & others.fold(0, |a, b| a | b),
+        "ONE" => |first, others| {
+            let (any, several) = others.fold((first, 0), |(any, several), byte| (any | byte, several | (any & byte)));
+            any & !several
+        },
+        _ => return None,
+    })
+}
 
 fn parse_bit_offset(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     check_offset(args.next_integer().ok().and_then(|offset| usize::try_from(offset).ok()))

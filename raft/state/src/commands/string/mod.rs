@@ -3,6 +3,7 @@
 pub mod append;
 pub mod bitfield;
 pub mod bits;
+pub mod delex;
 pub mod delifeq;
 pub mod get;
 pub mod getdel;
@@ -10,6 +11,7 @@ pub mod getex;
 pub mod hyperloglog;
 pub mod incr;
 pub mod increment;
+pub mod increx;
 pub mod lcs;
 pub mod set;
 

@@ -1,8 +1,9 @@
 //! `SET` and its family: storing values.
 
-use steadfast_codec::types::{Key, Value};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
 
-use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR};
+use super::delex::ValueCondition;
+use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::RedisReply;
@@ -13,8 +14,8 @@ use crate::permissions::AclCategory;
 
 pub(crate) const SET: CommandSpec = CommandSpec {
     name: "SET",
-    synopsis: "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
-    summary: "Stores a value.",
+    synopsis: "key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+    summary: "Stores a value, optionally only if the old value or its DIGEST is, or is not, the given one.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
     cost: CommandCost::ARGUMENTS.value_reply_if_get_option(),
@@ -111,8 +112,42 @@ pub(crate) const MSETNX: CommandSpec = CommandSpec {
     ..MSET
 };
 
+pub(crate) const MSETEX: CommandSpec = CommandSpec {
+    name: "MSETEX",
+    synopsis: "numkeys key value [key value ...] [NX|XX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+    summary: "Atomically sets multiple keys and their expiry: with NX only if none exists, with XX only if all do. Returns whether they were set.",
+    keys: KeySpec::COUNTED_PAIRS,
+    handler: CommandHandler::Write(|args| {
+        let count = parse_integer(args.next_bytes()?).and_then(|count| usize::try_from(count).ok());
+        let count = count
+            .filter(|count| (1..1 << 31).contains(count))
+            .ok_or(Failure::invalid_argument("invalid numkeys value"))?;
+        if args.remaining() / 2 < count {
+            return Err(Failure::invalid_argument("wrong number of key-value pairs"));
+        }
+        let pairs = (0..count).map(|_| Ok((args.next_key()?, args.next_value()?)));
+        let pairs = pairs.collect::<Result<Vec<_>, Failure>>()?;
+        let options = SetOptions::parse(args)?;
+        if options.returns_old || options.condition.is_some() {
+            return Err(SYNTAX_ERROR);
+        }
+        Ok(Box::new(move |edit| {
+            let may = pairs.iter().all(|(key, _)| options.allows_existence(edit, key));
+            if may {
+                for (key, value) in &pairs {
+                    edit.put_and_report_if_existed(key, value, options.deadline(edit, key));
+                }
+            }
+            Ok(RedisReply::Integer(may.into()))
+        }))
+    }),
+    ..MSET
+};
+
 #[derive(Debug, Default)]
 struct SetOptions {
+    /// Boxed because few commands have one.
+    condition: Option<Box<ValueCondition>>,
     must_exist: Option<bool>,
     returns_old: bool,
     keeps_ttl: bool,
@@ -132,10 +167,27 @@ impl SetOptions {
                 "EX" | "PX" | "EXAT" | "PXAT" if !has_life => {
                     options.expiry = Some(args.next_option_expiry(&option)?);
                 }
+                _ if options.condition.is_none() && 0 < args.remaining() => {
+                    let condition = ValueCondition::from_option(&option, args.next_bytes()?).ok_or(SYNTAX_ERROR)?;
+                    options.condition = Some(Box::new(condition));
+                    args.raise_required_release(ReleaseVersion::V0_3);
+                }
                 _ => return Err(SYNTAX_ERROR),
             }
         }
-        Ok(options)
+        if options.condition.is_some() && options.must_exist.is_some() { Err(SYNTAX_ERROR) } else { Ok(options) }
+    }
+
+    fn allows_existence(&self, edit: &KeyspaceWriteView<'_>, key: &Key) -> bool {
+        self.must_exist.is_none_or(|wanted| wanted == edit.get(key).is_some())
+    }
+
+    fn deadline(&self, edit: &KeyspaceWriteView<'_>, key: &Key) -> Option<LogTime> {
+        match self.expiry {
+            Some(moment) => Some(moment.to_deadline(edit.now())),
+            None if self.keeps_ttl => edit.get(key).and_then(StoredKeyValue::deadline),
+            None => edit.default_deadline(key),
+        }
     }
 }
 
@@ -143,17 +195,15 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let (key, value) = (args.next_key()?, args.next_value()?);
     let options = SetOptions::parse(args)?;
     Ok(Box::new(move |edit| {
-        let implied = if options.keeps_ttl {
-            edit.get(&key).and_then(StoredKeyValue::deadline)
-        } else {
-            edit.default_deadline(&key)
-        };
         let returned = if options.returns_old { value_reply(edit, &key)? } else { RedisReply::Done };
-        if options.must_exist.is_some_and(|wanted| wanted != edit.get(&key).is_some()) {
+        let may = match &options.condition {
+            Some(condition) => condition.holds(edit.get_string(&key)?)?,
+            None => options.allows_existence(edit, &key),
+        };
+        if !may {
             return Ok(if options.returns_old { returned } else { RedisReply::Nil });
         }
-        let deadline = options.expiry.map(|moment| moment.to_deadline(edit.now())).or(implied);
-        edit.put_and_report_if_existed(&key, &value, deadline);
+        edit.put_and_report_if_existed(&key, &value, options.deadline(edit, &key));
         Ok(returned)
     }))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Key, ReleaseVersion};
 
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
@@ -22,7 +22,7 @@ use crate::values::zset::{SortedSet, decode_score};
 
 pub(crate) const ZUNION: CommandSpec = CommandSpec {
     name: "ZUNION",
-    synopsis: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+    synopsis: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
     summary: "Returns the union of sorted sets, summing scores by default.",
     category: AclCategory::SortedSet,
     keys: KeySpec::COUNTED,
@@ -49,7 +49,7 @@ pub(crate) const ZDIFF: CommandSpec = CommandSpec {
 
 pub(crate) const ZUNIONSTORE: CommandSpec = CommandSpec {
     name: "ZUNIONSTORE",
-    synopsis: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
+    synopsis: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]",
     summary: "Stores the result of ZUNION and returns its size.",
     category: AclCategory::SortedSet,
     keys: KeySpec::FIRST_AND_COUNTED,
@@ -109,13 +109,15 @@ struct ZsetCombineArgs {
     /// Each with its weight.
     keys: Vec<(Key, f64)>,
     aggregate: fn(f64, f64) -> f64,
+    /// Whether every score counts as 1.
+    counts: bool,
     with_scores: bool,
 }
 
 impl ZsetCombineArgs {
     fn with_defaults(keys: Vec<Key>, operator: SetOperator) -> Self {
         let keys = keys.into_iter().map(|key| (key, 1.0)).collect();
-        Self { operator, keys, aggregate: |a, b| a + b, with_scores: false }
+        Self { operator, keys, aggregate: |a, b| a + b, counts: false, with_scores: false }
     }
 
     fn parse(args: &mut RedisArgParser<'_>, how: SetOperator, stores: bool) -> Result<Self, Failure> {
@@ -130,8 +132,13 @@ impl ZsetCombineArgs {
                     }
                 }
                 "AGGREGATE" if how != SetOperator::Difference => {
-                    asked.aggregate = match args.next_word_uppercased().as_deref() {
-                        Some("SUM") => |a, b| a + b,
+                    let name = args.next_word_uppercased();
+                    asked.counts = name.as_deref() == Some("COUNT");
+                    if asked.counts {
+                        args.raise_required_release(ReleaseVersion::V0_3);
+                    }
+                    asked.aggregate = match name.as_deref() {
+                        Some("SUM" | "COUNT") => |a, b| a + b,
                         Some("MIN") => f64::min,
                         Some("MAX") => f64::max,
                         _ => return Err(SYNTAX_ERROR),
@@ -148,7 +155,7 @@ impl ZsetCombineArgs {
         get: impl Fn(&Key) -> Option<&'a StoredKeyValue>,
         mut visits: ItemVisitBudget<'_>,
     ) -> Result<BTreeMap<&'a [u8], f64>, Failure> {
-        let sources = self.keys.iter().map(|(key, weight)| WeightedSet::from_stored(get(key), *weight));
+        let sources = self.keys.iter().map(|(key, weight)| WeightedSet::from_stored(get(key), *weight, self.counts));
         let sources = sources.collect::<Result<Vec<_>, _>>()?;
         let combined = |a: f64, b: f64| nan_to_zero((self.aggregate)(a, b));
         let mut members = BTreeMap::new();
@@ -200,11 +207,11 @@ struct WeightedSet<'a> {
 }
 
 impl<'a> WeightedSet<'a> {
-    fn from_stored(stored: Option<&'a StoredKeyValue>, weight: f64) -> Result<Self, Failure> {
+    fn from_stored(stored: Option<&'a StoredKeyValue>, weight: f64, counts: bool) -> Result<Self, Failure> {
         let (members, has_scores) = match stored {
             None => (None, false),
             Some(stored) => match (SortedSet::from_stored(stored), Set::from_stored(stored)) {
-                (Some(set), _) => (Some(set.by_name()), true),
+                (Some(set), _) => (Some(set.by_name()), !counts),
                 (None, Some(set)) => (Some(&**set), false),
                 (None, None) => return Err(WRONG_TYPE),
             },

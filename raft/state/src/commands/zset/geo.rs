@@ -24,7 +24,7 @@ use crate::commands::cost::CommandCost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, parse_float};
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
-use crate::entry::call::RedisReply;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -158,25 +158,29 @@ pub(crate) const GEOSEARCHSTORE: CommandSpec = CommandSpec {
 
 pub(crate) const GEORADIUS: CommandSpec = georadius_command_spec(
     "GEORADIUS",
-    "key longitude latitude radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-    "Like GEOSEARCH with FROMLONLAT and BYRADIUS.",
+    "key longitude latitude radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] [STORE key|STOREDIST key]",
+    "Like GEOSEARCH, or GEOSEARCHSTORE, with FROMLONLAT and BYRADIUS.",
     parse_georadius,
 );
 
-pub(crate) const GEORADIUS_RO: CommandSpec =
-    georadius_command_spec("GEORADIUS_RO", GEORADIUS.synopsis, "Same as GEORADIUS.", parse_georadius);
+pub(crate) const GEORADIUS_RO: CommandSpec = georadius_command_spec(
+    "GEORADIUS_RO",
+    "key longitude latitude radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+    "Read-only variant of GEORADIUS.",
+    parse_georadius,
+);
 
 pub(crate) const GEORADIUSBYMEMBER: CommandSpec = georadius_command_spec(
     "GEORADIUSBYMEMBER",
-    "key member radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-    "Like GEOSEARCH with FROMMEMBER and BYRADIUS.",
+    "key member radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH] [STORE key|STOREDIST key]",
+    "Like GEOSEARCH, or GEOSEARCHSTORE, with FROMMEMBER and BYRADIUS.",
     parse_georadiusbymember,
 );
 
 pub(crate) const GEORADIUSBYMEMBER_RO: CommandSpec = georadius_command_spec(
     "GEORADIUSBYMEMBER_RO",
-    GEORADIUSBYMEMBER.synopsis,
-    "Same as GEORADIUSBYMEMBER.",
+    "key member radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+    "Read-only variant of GEORADIUSBYMEMBER.",
     parse_georadiusbymember,
 );
 
@@ -208,6 +212,33 @@ fn parse_georadiusbymember(args: &mut RedisArgParser<'_>) -> Result<ReadCommandF
     let (key, centre) = (args.next_key()?, GeoSearchCentre::Member(args.next_value()?));
     let circle = GeoShape::parse_circle(args)?;
     Ok(GeoSearchArgs::parse(args, Some(centre), Some(circle))?.into_read_fn(key))
+}
+
+impl RedisCall {
+    /// Returns the arguments of the `GEOSEARCHSTORE` that must run in place of a valid call, if that is a `GEORADIUS`
+    /// or a `GEORADIUSBYMEMBER` that stores. Those are reads in released entries and in users' rights.
+    pub fn geosearchstore_args(&self) -> Option<Vec<Bytes>> {
+        let (from, centre_args) = match CommandSpec::by_number(self.operation)?.name {
+            "GEORADIUS" => ("FROMLONLAT", 2),
+            "GEORADIUSBYMEMBER" => ("FROMMEMBER", 1),
+            _ => return None,
+        };
+        let (source, rest) = self.args.split_first()?;
+        let (centre, rest) = rest.split_at_checked(centre_args)?;
+        // The radius and its unit are kept like options.
+        let (mut rest, mut kept, mut stored) = (rest.iter(), Vec::new(), None);
+        while let Some(arg) = rest.next() {
+            let stores_distance = arg.eq_ignore_ascii_case(b"STOREDIST");
+            if stores_distance || arg.eq_ignore_ascii_case(b"STORE") {
+                stored = Some((rest.next()?, stores_distance));
+            } else {
+                kept.push(arg.clone());
+            }
+        }
+        let (destination, stores_distance) = stored?;
+        kept.extend(stores_distance.then(|| "STOREDIST".into()));
+        Some([&[destination.clone(), source.clone(), from.into()], centre, &["BYRADIUS".into()], &kept].concat())
+    }
 }
 
 const COORDINATE_BITS: u32 = 26;
@@ -463,7 +494,7 @@ impl GeoSearchArgs {
     ) -> Result<Self, Failure> {
         let is_search = centre.is_none();
         let (mut descending, mut count, mut any, mut with) = (None, None, false, GeoWithOptions::default());
-        let (stores, mut stores_distance) = (args.command_name() == "geosearchstore", false);
+        let (name, mut stores_distance, mut has_destination) = (args.command_name(), false, false);
         while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
                 "WITHDIST" => with.distance = true,
@@ -488,14 +519,20 @@ impl GeoSearchArgs {
                 "BYBOX" if is_search && area.is_none() && 2 < args.remaining() => {
                     area = Some(GeoShape::parse_box(args)?);
                 }
-                "STOREDIST" if stores => stores_distance = true,
-                "STORE" | "STOREDIST" if !is_search => {
-                    return Err("STORE is not there: use GEOSEARCHSTORE".into());
+                "STOREDIST" if name == "geosearchstore" => stores_distance = true,
+                "STORE" | "STOREDIST" if !is_search && !name.ends_with("_ro") && 0 < args.remaining() => {
+                    args.next_key()?;
+                    has_destination = true;
                 }
                 _ => return Err(SYNTAX_ERROR),
             }
         }
-        let one_of = |these| Failure::from(format!("exactly one of {these} for {}", args.command_name()));
+        if has_destination && (with.distance || with.hash || with.coord) {
+            return Err(
+                "STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options".into()
+            );
+        }
+        let one_of = |these| Failure::from(format!("exactly one of {these} for {name}"));
         let centre = centre.ok_or_else(|| one_of("FROMMEMBER or FROMLONLAT can be specified"))?;
         let (area, unit) = area.ok_or_else(|| one_of("BYRADIUS and BYBOX can be specified"))?;
         if any && count.is_none() {

@@ -12,6 +12,9 @@ use crate::values::map::{length_prefixed_range, put_length_prefixed};
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::{CONSUMER, CONSUMER_PENDING, GROUP, PENDING, Stream, StreamMetadata};
 
+/// The delivery time of an entry that was given back, so that it is idle enough for any claim.
+pub(crate) const NEVER: LogTime = LogTime(0);
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConsumerGroup {
     pub(crate) number: u64,
@@ -138,6 +141,19 @@ impl Stream {
         let mut all: Vec<_> = consumers.map(|(name, it)| (name, StreamConsumer::decode(it))).collect();
         all.sort_unstable_by_key(|(name, _)| name.bytes());
         all
+    }
+
+    /// Returns those of them that are clients' consumers.
+    pub(crate) fn listed_consumers(&self, group: ConsumerGroup) -> Vec<(SequenceItemRef<'_>, StreamConsumer)> {
+        let mut all = self.consumers(group);
+        all.retain(|(name, consumer)| !name.bytes().is_empty() || consumer.seen_at != NEVER);
+        all
+    }
+
+    /// Returns the consumer that holds the entries which others gave back: it has no name, and was never seen. So every
+    /// pending entry has a consumer, as dumps and exports need.
+    pub(crate) fn holder_of_released(&mut self, group: ConsumerGroup) -> StreamConsumer {
+        self.consumer(group, b"").unwrap_or_else(|| self.touch_consumer(group, b"", NEVER))
     }
 
     /// Records a consumer's activity, and creates it if it is new.
