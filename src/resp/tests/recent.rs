@@ -185,3 +185,22 @@ fn a_read_only_script_cannot_store_by_georadius() {
         assert!(reply.starts_with("-ERR Write commands are not allowed"), "{reply}");
     });
 }
+
+#[test]
+fn a_resent_message_is_added_once() {
+    // After this id, the next ones do not depend on the time.
+    check_replies(&[
+        ("XADD x 9000000000000 f v\r\nXCFGSET x IDMP-MAXSIZE 2", "$15 9000000000000-0 +OK"),
+        ("XADD x IDMP p a * f v", "$15 9000000000000-1"),
+        ("XADD x IDMP q a * f v", "$15 9000000000000-2"),
+        ("XADD x IDMPAUTO p * f v g w", "$15 9000000000000-3"),
+        ("XADD x IDMPAUTO p * g w f v", "$15 9000000000000-3"),
+        ("XADD x MAXLEN 0 IDMP p a * f w\r\nXLEN x", "$15 9000000000000-1 :4"),
+        ("XADD x IDMPAUTO p * g v f w", "$15 9000000000000-4"),
+        ("XADD x IDMP p a * f v", "$15 9000000000000-5"),
+        ("XCFGSET x IDMP-MAXSIZE 2\r\nXADD x IDMP q a * f v", "+OK $15 9000000000000-2"),
+        ("XCFGSET x IDMP-DURATION 5\r\nXADD x IDMP q a * f v", "+OK $15 9000000000000-6"),
+        ("XADD x IDMP p a 1 f v", "-ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"),
+        ("XCFGSET x IDMP-MAXSIZE 0", "-ERR IDMP-MAXSIZE must be between 1 and 10000 entries"),
+    ]);
+}

@@ -280,6 +280,7 @@ operations![V0_2: [
     &stream::delete::XDELEX,
     &stream::delete::XACKDEL,
     &stream::claim::XNACK,
+    &stream::idempotent::XCFGSET,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.

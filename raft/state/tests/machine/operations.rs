@@ -54,6 +54,7 @@ fn random_args(operation: &CommandSpec, random: &mut StdRng) -> Vec<Bytes> {
         // One of several ways to say where.
         "GEOSEARCH" => "key FROMMEMBER member BYRADIUS radius M|KM [ASC|DESC COUNT ANY WITHDIST]",
         "GEOSEARCHSTORE" => "destination source FROMMEMBER member BYRADIUS radius M [STOREDIST]",
+        "XCFGSET" => "key IDMP-DURATION|IDMP-MAXSIZE count",
         _ => operation.synopsis,
     });
     let mut args: Vec<_> = before.iter().map(|place| random_arg(place, random)).collect();

@@ -114,6 +114,7 @@ fn new_command_option_is_refused_until_all_nodes_are_upgraded() {
         "ZRANK a b WITHSCORE",
         "ZUNION 1 a AGGREGATE COUNT",
         "XADD a KEEPREF * b c",
+        "XADD a IDMPAUTO p * b c",
         "XTRIM a MAXLEN 1 ACKED",
         "XREAD STREAMS a +",
         "XREADGROUP GROUP a b CLAIM 1 STREAMS c >",

@@ -54,7 +54,7 @@ fn notification_for_command(operation: &str, new_deadline: bool) -> Option<Keysp
         "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT" | "HGETEX" => (b'h', "hexpire"),
         "ZINCRBY" => (b'z', "zincr"),
         "GEOADD" => (b'z', "zadd"),
-        "XREADGROUP" | "XUNREAD" | "XACK" | "XNACK" | "XCLAIM" | "XAUTOCLAIM" => return None,
+        "XREADGROUP" | "XUNREAD" | "XACK" | "XNACK" | "XCFGSET" | "XCLAIM" | "XAUTOCLAIM" => return None,
         _ => return Some((event_class_of_command(operation), operation.to_ascii_lowercase().into())),
     };
     Some((class, name.into()))

@@ -3,8 +3,10 @@
 use std::ops::{Bound, Range, RangeBounds};
 
 use steadfast_codec::limits;
+use steadfast_codec::types::LogTime;
 
 use super::delete::ReferencePolicy;
+use super::idempotent::IdempotencyOption;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
@@ -17,8 +19,8 @@ use crate::values::stream::{Stream, StreamMetadata, entry_fits_value_size_limit}
 
 pub(crate) const XADD: CommandSpec = CommandSpec {
     name: "XADD",
-    synopsis: "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
-    summary: "Appends an entry to a stream and returns its ID; * generates one.",
+    synopsis: "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMP producer message|IDMPAUTO producer] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
+    summary: "Appends an entry to a stream and returns its ID; * generates one. With IDMP or IDMPAUTO, a resent message only gets its ID again.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
     cost: CommandCost::TRIM.short_reply(),
@@ -147,6 +149,19 @@ enum XaddIdSpec {
 }
 
 impl XaddIdSpec {
+    fn id_after(self, last: StreamEntryId, now: LogTime) -> Result<StreamEntryId, Failure> {
+        if last == StreamEntryId::MAX {
+            return Err("The stream has exhausted the last possible ID, unable to add more items".into());
+        }
+        let id = match self {
+            Self::Auto => last.next_auto(now),
+            Self::AutoSequence(ms) => last.next_in_ms(ms),
+            Self::Explicit(id) => Some(id),
+        };
+        let too_small = "The ID specified in XADD is equal or smaller than the target stream top item";
+        Ok(id.filter(|id| last < *id).ok_or(too_small)?)
+    }
+
     fn parse(arg: &[u8]) -> Result<Self, Failure> {
         match arg {
             b"*" => Ok(Self::Auto),
@@ -259,7 +274,8 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
     if args.remaining() < 3 {
         return Err(args.arity_error());
     }
-    let (mut makes, mut trimming, mut limit, mut policy) = (true, None, None, None);
+    let (mut makes, mut trimming, mut limit, mut policy, mut once) =
+        (true, None, None, None, None::<IdempotencyOption>);
     let wanted = loop {
         let arg = args.next_bytes()?;
         match arg.to_ascii_uppercase().as_slice() {
@@ -267,6 +283,8 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
             b"MAXLEN" if 0 < args.remaining() => StreamTrimOptions::parse_threshold(&mut trimming, "MAXLEN", args)?,
             b"MINID" if 0 < args.remaining() => StreamTrimOptions::parse_threshold(&mut trimming, "MINID", args)?,
             b"LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
+            b"IDMP" if 1 < args.remaining() => IdempotencyOption::parse(&mut once, "IDMP", args)?,
+            b"IDMPAUTO" if 0 < args.remaining() => IdempotencyOption::parse(&mut once, "IDMPAUTO", args)?,
             option => match ReferencePolicy::from_option(option, args) {
                 Some(named) if policy.is_none() => policy = Some(named),
                 Some(_) | None => break XaddIdSpec::parse(arg)?,
@@ -276,6 +294,9 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
     let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?;
     if args.remaining() < 2 || !args.remaining().is_multiple_of(2) {
         return Err(args.arity_error());
+    }
+    if once.is_some() && !matches!(wanted, XaddIdSpec::Auto) {
+        return Err(Failure::invalid_argument("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
     }
     if matches!(wanted, XaddIdSpec::Explicit(StreamEntryId::ZERO)) {
         return Err("The ID specified in XADD must be greater than 0-0".into());
@@ -294,18 +315,15 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
         }
         let (now, visits) = (edit.now(), edit.visit_budget());
         edit.update_collection(&key, |stream: &mut Stream| {
-            let last = stream.metadata().last_id;
-            if last == StreamEntryId::MAX {
-                return Err("The stream has exhausted the last possible ID, unable to add more items".into());
+            let message = once.map(|once| once.message_id(&fields));
+            if let Some(id) = message.and_then(|message| stream.entry_of_message(message, now)) {
+                return Ok(id.to_reply());
             }
-            let id = match wanted {
-                XaddIdSpec::Auto => last.next_auto(now),
-                XaddIdSpec::AutoSequence(ms) => last.next_in_ms(ms),
-                XaddIdSpec::Explicit(id) => Some(id),
-            };
-            let id = id.filter(|id| last < *id);
-            let id = id.ok_or("The ID specified in XADD is equal or smaller than the target stream top item")?;
+            let id = wanted.id_after(stream.metadata().last_id, now)?;
             stream.append_entry(id, &fields);
+            if let Some(message) = message {
+                stream.note_message(message, id, now);
+            }
             if let Some(trim) = trim {
                 trim.apply(stream, policy.unwrap_or_default(), visits);
             }

@@ -97,7 +97,7 @@ fn common_info_fields(stream: &Stream) -> Vec<(&'static str, RedisReply)> {
     let first = stream.first_entry().map_or(StreamEntryId::ZERO, |it| it.id);
     // As many pieces as Redis would have.
     let pieces = len.div_ceil(NODE_ENTRIES);
-    vec![
+    let mut fields = vec![
         ("length", RedisReply::from_count(len)),
         ("radix-tree-keys", RedisReply::from_count(pieces)),
         ("radix-tree-nodes", RedisReply::from_count(pieces + 1)),
@@ -105,7 +105,17 @@ fn common_info_fields(stream: &Stream) -> Vec<(&'static str, RedisReply)> {
         ("max-deleted-entry-id", head.max_deleted_id.to_reply()),
         ("entries-added", integer_reply(head.entries_added)),
         ("recorded-first-entry-id", first.to_reply()),
-    ]
+    ];
+    // Only where they are in use: some clients reject fields that they do not know.
+    if let Some(settings) = stream.producer_settings() {
+        fields.extend([
+            ("idmp-duration", integer_reply(settings.duration_s)),
+            ("idmp-maxsize", integer_reply(settings.messages_max)),
+            ("iids-tracked", RedisReply::from_count(stream.noted_messages())),
+            ("iids-added", integer_reply(settings.added)),
+        ]);
+    }
+    fields
 }
 
 fn stream_info(stream: &Stream) -> RedisReply {

@@ -11,6 +11,7 @@ pub mod add;
 pub mod claim;
 pub mod delete;
 pub mod export;
+pub mod idempotent;
 pub mod info;
 pub mod manage;
 pub mod range;

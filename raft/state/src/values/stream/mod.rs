@@ -8,7 +8,7 @@
 //!   1 group     | name                 number u64 | last id it was given | entries it has read i64
 //!   2 consumer  | group u64 | name     number u64 | last seen u64
 //!   3 pending   | group u64 | id       consumer u64 | when it was given u64 | how often u64
-//!   4 taken     | consumer u64 | id
+//!   4 taken     | consumer u64 | id     under consumer 0, since 0.3: see `producers`
 //!   5 entry     | id                   field | value | ...
 //!
 //!   id: time u64 | number u64      name, field, value: length of 1 or 4 bytes | bytes      big-endian
@@ -25,6 +25,7 @@
 
 pub mod group;
 pub mod id;
+pub mod producers;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -121,7 +122,7 @@ impl Stream {
     pub(crate) fn append_record_if_valid(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
         let ascends = last.map_or(record.first() == Some(&METADATA), |last| last.bytes() < record);
-        let is_right = ascends && is_valid_record(record);
+        let is_right = ascends && (is_valid_record(record) || producers::is_producer_record(record));
         if is_right {
             self.0.insert_sorted(record);
         }
