@@ -13,8 +13,10 @@ COPY --from=build /package/usr/bin/ /usr/bin/
 RUN install --directory --owner=7301 --group=7301 --mode=700 /data
 USER 7301:7301
 # A subdirectory of the volume: a node creates its data directory, but not the parent.
-ENV STEADFAST_DATA=/data/node STEADFAST_HTTP=0.0.0.0:7301 STEADFAST_PEER=0.0.0.0:7401
+ENV STEADFAST_DATA=/data/node
+# A node refuses to listen at these without a token, unless it is told to be insecure.
+ENV STEADFAST_HTTP=0.0.0.0:7301 STEADFAST_PEER=0.0.0.0:7401 STEADFAST_REDIS=0.0.0.0:7501
 VOLUME /data
-EXPOSE 7301 7401
+EXPOSE 7301 7401 7501
 ENTRYPOINT ["steadfast"]
 CMD ["start"]

@@ -14,6 +14,8 @@ spec:
   selector: { app: steadfast }
   ports:
     - { name: http, port: 7301 }
+    # The token is the password. Sentinel clients can start here too.
+    - { name: redis, port: 7501 }
 ---
 # DNS names for the pods, including unready ones: nodes must reach each other to become ready.
 apiVersion: v1
@@ -28,6 +30,7 @@ spec:
   ports:
     - { name: http, port: 7301 }
     - { name: peer, port: 7401 }
+    - { name: redis, port: 7501 }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -76,6 +79,7 @@ spec:
           ports:
             - { name: http, containerPort: 7301 }
             - { name: peer, containerPort: 7401 }
+            - { name: redis, containerPort: 7501 }
           # A node responds only after it has loaded its data.
           startupProbe:
             httpGet: { path: /livez, port: http }
