@@ -131,7 +131,7 @@ async fn serve_node(
     let redis = listen_for_redis(config.redis, "--redis").await?;
     let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
     let (data, thread_count) = (config.data.clone(), config.threads);
-    let next = bootstrap_hint(&config);
+    let (next, sentinel) = (bootstrap_hint(&config), (config.sentinel_name.clone(), config.redis_advertise.clone()));
     let redis_timeout = config.redis_timeout;
     let starting = async {
         let (place, tls) = (data.clone(), tls.clone());
@@ -160,7 +160,10 @@ async fn serve_node(
         let Some((socket, address)) = bound else { continue };
         let number = socket.local_addr().unwrap_or(address).port();
         let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: redis_timeout };
-        let port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
+        let mut port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
+        if let (None, (name, Some(address))) = (cluster, &sentinel) {
+            port.start_sentinel(name, &address.0);
+        }
         listeners.push(ClientListener::start(socket, port, tls.clone(), node.threads().clone()));
     }
     tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");

@@ -20,6 +20,8 @@ const PEER_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 const REDIS_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
 /// The conventional address for Redis Cluster clients.
 const REDIS_CLUSTER_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
+/// The name in the examples of Sentinel and of its clients.
+const SENTINEL_NAME_DEFAULT: &str = "mymaster";
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// Maximum election timeout: any longer looks like an outage to clients.
 const ELECTION_MS_MAX: u64 = 60_000;
@@ -51,6 +53,10 @@ pub(crate) struct ValidatedConfig {
     pub(crate) http_advertise: PeerAddress,
     /// Where peers reach this node.
     pub(crate) peer_advertise: PeerAddress,
+    /// Where clients reach `redis`, if that is set.
+    pub(crate) redis_advertise: Option<PeerAddress>,
+    /// The master name that Sentinel clients ask for.
+    pub(crate) sentinel_name: String,
     /// Seed addresses, for finding nodes that have moved.
     pub(crate) seeds: Vec<PeerAddress>,
     /// The node's failure domain, or empty for none. `None`: unchanged.
@@ -123,6 +129,7 @@ impl ConfigLayer {
         let redis_cluster = redis("redis_cluster", cluster, REDIS_CLUSTER_CONVENTIONAL)?;
         let http_advertise = parse_advertise_address("advertise_http", self.advertise_http.as_deref(), http)?;
         let peer_advertise = parse_advertise_address("advertise_peer", self.advertise_peer.as_deref(), peer)?;
+        let redis_advertise = plain.map(|redis| self.redis_advertise(redis, http, &http_advertise)).transpose()?;
         let limit = self.memory_limit.map(|ByteSizeSetting(bytes)| bytes);
         check_at_least(
             "memory_limit",
@@ -146,6 +153,10 @@ impl ConfigLayer {
             redis_timeout,
             http_advertise,
             peer_advertise,
+            redis_advertise,
+            sentinel_name: self
+                .sentinel_name
+                .map_or_else(|| Ok(SENTINEL_NAME_DEFAULT.to_owned()), validate_sentinel_name)?,
             seeds,
             zone,
             token,
@@ -165,6 +176,19 @@ impl ConfigLayer {
             duration = Duration::from_millis(ms);
         }
         Ok(RedisTimeout { duration, closes_connection: self.redis_close_on_timeout.unwrap_or(false) })
+    }
+
+    /// Returns where clients reach the Redis port: by default at the same host as HTTP, if it listens there too.
+    fn redis_advertise(
+        &self,
+        redis: SocketAddr,
+        http: SocketAddr,
+        http_advertise: &PeerAddress,
+    ) -> Result<PeerAddress, ConfigError> {
+        let shares_host = redis.ip() == http.ip() || redis.ip().to_canonical().is_unspecified();
+        let beside_http = http_advertise.0.rsplit_once(':').filter(|_| shares_host);
+        let beside_http = beside_http.map(|(host, _)| format!("{host}:{}", redis.port()));
+        parse_advertise_address("advertise_redis", self.advertise_redis.as_deref().or(beside_http.as_deref()), redis)
     }
 
     fn tls_settings(&self) -> Result<Option<TlsSettings>, ConfigError> {
@@ -320,6 +344,15 @@ fn validate_zone(name: String) -> Result<String, ConfigError> {
     let most = limits::ZONE_BYTES_MAX;
     let allowed = format!("it must be at most {most} letters, digits, '.', '-' and '_', such as eu-west-1a");
     Err(ConfigError::InvalidValue { key: "zone", value: name, allowed })
+}
+
+fn validate_sentinel_name(name: String) -> Result<String, ConfigError> {
+    // Clients split events at spaces.
+    if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(name);
+    }
+    let allowed = format!("it must be one word of printable ASCII, such as {SENTINEL_NAME_DEFAULT}");
+    Err(ConfigError::InvalidValue { key: "sentinel_name", value: name, allowed })
 }
 
 fn parse_seeds(texts: &[String]) -> Result<Vec<PeerAddress>, ConfigError> {

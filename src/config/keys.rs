@@ -67,6 +67,18 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
     setting_with_flag("advertise_http", "as `http`", "host:port", "address advertised to clients"),
     setting_with_flag("advertise_peer", "as `peer`", "host:port", "address advertised to peers"),
     setting_with_flag(
+        "advertise_redis",
+        "the host of `advertise_http` with the port of `redis`; `redis` if it has an IP address of its own",
+        "host:port",
+        "address advertised to [Sentinel clients](reference/sentinel.md)",
+    ),
+    setting_with_flag(
+        "sentinel_name",
+        "mymaster",
+        "text",
+        "the master name that Sentinel clients ask for; the same on all nodes",
+    ),
+    setting_with_flag(
         "seeds",
         "none",
         "host:port, ...",

@@ -77,6 +77,15 @@ pub(crate) struct ConfigLayer {
     #[arg(long, value_name = "ADDR")]
     pub(crate) advertise_peer: Option<String>,
 
+    /// HOST:PORT to advertise to Redis Sentinel clients [default: the host of --advertise-http,
+    /// with the port of --redis]
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) advertise_redis: Option<String>,
+
+    /// The master name that Redis Sentinel clients ask for [default: mymaster]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) sentinel_name: Option<String>,
+
     /// Peer addresses for finding nodes that have moved: any nodes, or a name that resolves to all
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     #[serde(default, deserialize_with = "deserialize_list")]
@@ -208,6 +217,8 @@ impl ConfigLayer {
             redis_cluster: self.redis_cluster.or(below.redis_cluster),
             advertise_http: self.advertise_http.or(below.advertise_http),
             advertise_peer: self.advertise_peer.or(below.advertise_peer),
+            advertise_redis: self.advertise_redis.or(below.advertise_redis),
+            sentinel_name: self.sentinel_name.or(below.sentinel_name),
             seeds: self.seeds.or(below.seeds),
             zone: self.zone.or(below.zone),
             insecure: self.insecure.or(below.insecure),

@@ -353,6 +353,24 @@ mod tests {
     }
 
     #[test]
+    fn redis_port_is_advertised_where_clients_reach_it() {
+        let advertised = |flags: &str| {
+            let flags = format!("--insecure --http 0.0.0.0:7301 --advertise-http db1:80 {flags}");
+            config_from_flags(&flags.split_whitespace().collect::<Vec<_>>()).map(|it| it.redis_advertise.map(|it| it.0))
+        };
+        assert_eq!(advertised(""), Ok(None));
+        for (flags, address) in [
+            ("--redis 0.0.0.0:7501", "db1:7501"),
+            ("--redis 10.0.0.1:7501", "10.0.0.1:7501"),
+            ("--redis 0.0.0.0:7501 --advertise-redis [::1]:6379", "[::1]:6379"),
+        ] {
+            assert_eq!(advertised(flags), Ok(Some(address.to_owned())));
+        }
+        advertised("--redis 0.0.0.0:7501 --advertise-redis 0.0.0.0:7501").unwrap_err();
+        assert_config_error(config_from_flags(&["--sentinel-name", "two words"]), &["sentinel_name", "one word"]);
+    }
+
+    #[test]
     fn inconsistent_timers_and_sizes_are_refused() {
         let bad = |file: &str, words: &[&str]| {
             assert_config_error(load_config(&format!("data=\"d\"\n{file}"), &[], &[]), words)

@@ -188,6 +188,12 @@ impl RedisClientRegistry {
                     let of = parse_client_id(&of).ok_or("client-id should be greater than 0")?;
                     Box::new(move |client| client.id == of)
                 }
+                b"MAXAGE" => {
+                    let seconds = parse_integer(&of).and_then(|it| u64::try_from(it).ok()).filter(|it| 0 < *it);
+                    let age_ms = seconds.ok_or("maxage should be greater than 0")?.saturating_mul(1_000);
+                    let now = self.now_ms();
+                    Box::new(move |it| age_ms <= now.saturating_sub(it.connected_at))
+                }
                 b"ADDR" => Box::new(move |it| it.address.to_string().as_bytes() == of),
                 b"LADDR" => Box::new(move |it| it.local.to_string().as_bytes() == of),
                 b"USER" => Box::new(move |it| it.lock_details().user.as_deref().unwrap_or(DEFAULT_USER) == of),
@@ -405,6 +411,9 @@ mod tests {
         let kill = |text| clients.client_kill(&split_args(text), &me);
         assert_eq!(kill("127.0.0.1:9"), Err("No such client".into()));
         assert_eq!(kill("ID 2 ADDR 127.0.0.1:3"), Ok(RedisReply::Integer(0)));
+        assert_eq!(kill("MAXAGE 5"), Ok(RedisReply::Integer(0)));
+        tokio::time::advance(Duration::from_secs(5)).await;
+        assert_eq!(kill("MAXAGE 5 ID 2"), Ok(RedisReply::Integer(1)));
         assert_eq!(kill("ID 2"), Ok(RedisReply::Integer(1)));
         assert_eq!([me.is_aborted(), other.is_aborted(), third.is_aborted()], [false, true, false]);
         assert_eq!(kill("TYPE normal"), Ok(RedisReply::Integer(3 - 1)));

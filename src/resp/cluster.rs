@@ -1,10 +1,13 @@
 //! Redis Cluster clients: they learn which node leads which slots, and are redirected when they ask the
 //! wrong node.
+//!
+//! Clients take a node for either a master or a replica, never both, and send `READONLY` to replicas. So only nodes
+//! that lead no shard are listed as replicas. All others are listed anyway.
 
 use std::fmt::Write;
 
-use steadfast_codec::types::{NodeId, Slot};
-use steadfast_raft::node::api::{ClientRoutingTable, ShardRoute};
+use steadfast_codec::types::{ClusterId, NodeId, Slot};
+use steadfast_raft::node::api::{ClientRoutingTable, RedisNode, ShardRoute};
 use steadfast_state::entry::call::RedisReply;
 
 use super::reply::{map_reply, text_reply};
@@ -23,10 +26,20 @@ impl HttpToRedisClusterPortOffset {
     /// Returns the address for cluster clients of the node with this `http` address.
     pub(super) fn redis_address(self, http: &str) -> Option<(String, u16)> {
         let (_, place) = http.split_once("://")?;
-        let (host, port) = place.trim_end_matches('/').rsplit_once(':')?;
-        let port = i32::from(port.parse::<u16>().ok()?) + self.offset;
-        Some((host.trim_matches(['[', ']']).to_owned(), u16::try_from(port).ok()?))
+        let (host, port) = split_host_port(place.trim_end_matches('/'))?;
+        Some((host.to_owned(), u16::try_from(i32::from(port) + self.offset).ok()?))
     }
+}
+
+/// Splits an address as Redis shows it: an IPv6 host has no brackets.
+pub(super) fn split_host_port(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+/// Returns a node's id: 40 digits, as in Redis.
+pub(super) fn redis_node_id(cluster: Option<ClusterId>, node: NodeId) -> String {
+    format!("{}{:08x}", cluster.unwrap_or_default(), node.0)
 }
 
 struct ClusterNodeEndpoint {
@@ -39,38 +52,56 @@ struct ClusterNodeEndpoint {
 pub(super) struct RedisClusterTopology<'a> {
     pub(super) cluster: HttpToRedisClusterPortOffset,
     pub(super) routing: &'a ClientRoutingTable,
+    pub(super) nodes: &'a [RedisNode],
 }
 
 impl RedisClusterTopology<'_> {
-    /// Returns a node's id: 40 digits, as in Redis.
-    pub(super) fn redis_node_id(&self, node: NodeId) -> String {
-        let cluster = self.routing.cluster.unwrap_or_default();
-        format!("{cluster}{:08x}", node.0)
-    }
-
     fn node_endpoint(&self, node: NodeId) -> Option<ClusterNodeEndpoint> {
         let (_, http) = self.routing.nodes.iter().find(|(other, _)| *other == node)?;
         let (host, port) = self.cluster.redis_address(http)?;
-        Some(ClusterNodeEndpoint { id: self.redis_node_id(node), host, port })
+        Some(ClusterNodeEndpoint { id: redis_node_id(self.routing.cluster, node), host, port })
     }
 
-    /// Returns the node that leads a shard, or should. Its replicas are not listed: each node leads some
-    /// shards, and clients treat a node as either a leader or a replica, never both.
-    fn leader_or_first_replica(&self, shard: &ShardRoute) -> Option<NodeId> {
-        shard.leader.or_else(|| shard.replicas.first().copied())
+    fn is_up(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|it| it.node == node && it.is_up)
+    }
+
+    /// Returns the node that leads a shard, or else a live one that will redirect to its next leader.
+    fn master(&self, shard: &ShardRoute) -> Option<NodeId> {
+        let mut candidates = shard.leader.iter().chain(&shard.replicas).copied();
+        candidates.clone().find(|node| self.is_up(*node)).or_else(|| candidates.next())
+    }
+
+    fn is_master(&self, node: NodeId) -> bool {
+        self.routing.shards.iter().any(|shard| self.master(shard) == Some(node))
+    }
+
+    /// Returns a shard's master, and then its replicas.
+    fn members(&self, shard: &ShardRoute) -> Vec<(NodeId, ClusterNodeEndpoint)> {
+        let with_endpoint = |node| Some((node, self.node_endpoint(node)?));
+        let Some(master) = self.master(shard).and_then(with_endpoint) else { return Vec::new() };
+        let replicas = shard.replicas.iter().copied().filter(|node| !self.is_master(*node));
+        [master].into_iter().chain(replicas.filter_map(with_endpoint)).collect()
     }
 
     pub(super) fn slots_reply(&self) -> RedisReply {
         let mut ranges = Vec::new();
         for shard in &self.routing.shards {
-            let Some(place) = self.leader_or_first_replica(shard).and_then(|node| self.node_endpoint(node)) else {
-                continue;
-            };
-            ranges.extend(shard.slots.iter().map(|range| {
+            // As in Redis, replicas that are down are left out.
+            let members = self.members(shard).into_iter().enumerate();
+            let nodes = members.filter(|(at, (node, _))| *at == 0 || self.is_up(*node)).map(|(_, (_, place))| {
                 let port = RedisReply::Integer(place.port.into());
-                let node = vec![text_reply(&place.host), port, text_reply(&place.id), RedisReply::List(Vec::new())];
-                let [start, end] = [range.start(), range.end()].map(|slot| slot.number().into());
-                RedisReply::List(vec![RedisReply::Integer(start), RedisReply::Integer(end), RedisReply::List(node)])
+                RedisReply::List(vec![
+                    text_reply(&place.host),
+                    port,
+                    text_reply(&place.id),
+                    RedisReply::Map(Vec::new()),
+                ])
+            });
+            let nodes: Vec<_> = nodes.collect();
+            ranges.extend(shard.slots.iter().filter(|_| !nodes.is_empty()).map(|range| {
+                let ends = [range.start(), range.end()].map(|slot| RedisReply::Integer(slot.number().into()));
+                RedisReply::List([&ends[..], &nodes].concat())
             }));
         }
         RedisReply::List(ranges)
@@ -80,16 +111,15 @@ impl RedisClusterTopology<'_> {
         let shards = self.routing.shards.iter().map(|shard| {
             let ends = shard.slots.iter().flat_map(|range| [range.start(), range.end()]);
             let ends = ends.map(|slot| RedisReply::Integer(slot.number().into())).collect();
-            let place = self.leader_or_first_replica(shard).and_then(|node| self.node_endpoint(node));
-            let nodes = place.into_iter().map(|place| {
+            let nodes = self.members(shard).into_iter().enumerate().map(|(at, (node, place))| {
                 map_reply([
                     ("id", text_reply(&place.id)),
                     ("port", RedisReply::Integer(place.port.into())),
                     ("ip", text_reply(&place.host)),
                     ("endpoint", text_reply(&place.host)),
-                    ("role", text_reply("master")),
+                    ("role", text_reply(if at == 0 { "master" } else { "replica" })),
                     ("replication-offset", RedisReply::Integer(0)),
-                    ("health", text_reply("online")),
+                    ("health", text_reply(if self.is_up(node) { "online" } else { "fail" })),
                 ])
             });
             map_reply([("slots", RedisReply::List(ends)), ("nodes", RedisReply::List(nodes.collect()))])
@@ -97,15 +127,32 @@ impl RedisClusterTopology<'_> {
         RedisReply::List(shards.collect())
     }
 
+    /// Returns the id of the master that a node follows, if it is a replica: that of its first shard.
+    fn followed_master_id(&self, node: NodeId) -> Option<String> {
+        let shard =
+            self.routing.shards.iter().find(|it| it.replicas.contains(&node)).filter(|_| !self.is_master(node))?;
+        Some(redis_node_id(self.routing.cluster, self.master(shard)?))
+    }
+
+    /// Returns the lines of [`Self::format_nodes`] about a master's replicas.
+    pub(super) fn replicas_reply(&self, master_id: &[u8]) -> RedisReply {
+        let lines = self.format_nodes();
+        let follows = |line: &&str| line.split(' ').nth(3).is_some_and(|id| id != "-" && id.as_bytes() == master_id);
+        RedisReply::List(lines.lines().filter(follows).map(text_reply).collect())
+    }
+
     /// Returns a line for each node: id, address, flags, what it follows, times, epoch, link, slots.
-    pub(super) fn format_nodes(&self, me: Option<NodeId>) -> String {
+    pub(super) fn format_nodes(&self) -> String {
         let mut lines = String::new();
-        for (node, _) in &self.routing.nodes {
+        for RedisNode { node, is_local, is_up, .. } in self.nodes {
             let Some(ClusterNodeEndpoint { id, host, port }) = self.node_endpoint(*node) else { continue };
-            let flags = if Some(*node) == me { "myself,master" } else { "master" };
+            let myself = if *is_local { "myself," } else { "" };
+            let (role, master) = self.followed_master_id(*node).map_or(("master", "-".to_owned()), |id| ("slave", id));
+            let (fail, link) = if *is_up { ("", "connected") } else { (",fail", "disconnected") };
             let epoch = self.routing.epoch.0;
-            write!(lines, "{id} {host}:{port}@{port} {flags} - 0 0 {epoch} connected").expect("a text takes all");
-            let led = self.routing.shards.iter().filter(|it| self.leader_or_first_replica(it) == Some(*node));
+            write!(lines, "{id} {host}:{port}@{port} {myself}{role}{fail} {master} 0 0 {epoch} {link}")
+                .expect("a text takes all");
+            let led = self.routing.shards.iter().filter(|it| self.master(it) == Some(*node));
             for range in led.flat_map(|shard| &shard.slots) {
                 let (start, end) = (range.start().number(), range.end().number());
                 if start == end {

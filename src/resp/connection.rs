@@ -17,6 +17,7 @@ use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::parser::RespParser;
 use super::port::RedisPortState;
 use super::session::RedisSession;
+use super::traffic::CountedStream;
 use super::wire::{BufferedRedisConnection, ParsedPipeline};
 
 pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, client: Arc<RedisClientInfo>)
@@ -24,6 +25,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let held = ConnectionMemory::new(&port.capacity, &port.clients, &client);
+    let stream = CountedStream { stream, counters: &port.traffic };
     let mut wire = BufferedRedisConnection::new(stream, Arc::clone(&client), held, port.timeout.closes_connection);
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {

@@ -1,6 +1,7 @@
 //! Decides how each of a client's commands runs, and runs them in order.
 
 use std::collections::BTreeSet;
+use std::iter::Peekable;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -15,14 +16,17 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 
 use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
-use super::commands::COMMANDS;
+use super::commands::{COMMANDS, is_memory_stats, memory_stats};
+use super::monitor;
 use super::parser::RespRequest;
 use super::pipeline::{CommandPipeline, ReplyBudgetExhausted};
 use super::pop;
+use super::publish::{PendingPublish, is_publish};
 use super::reply::is_definitely_not_applied;
 use super::session::RedisSession;
 use super::split::{CrossSlotSplitCommand, split_by_slot};
@@ -54,7 +58,8 @@ impl RedisSession {
         let mut pipeline = CommandPipeline::default();
         let mut libraries_synced = None;
         let mut fetched_scripts = BTreeSet::new();
-        for request in requests {
+        let mut requests = requests.into_iter().peekable();
+        while let Some(request) = requests.next() {
             self.fetch_missing_script(&request, &mut fetched_scripts).await;
             let dispatch = match request {
                 RespRequest::Command(args) if is_fcall(&args[0]) && !self.needs_login() => {
@@ -99,7 +104,11 @@ impl RedisSession {
                 ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
                     self.execute_queued_calls(&mut pipeline, wire).await?;
-                    Box::pin(self.execute_connection_command(&args, wire)).await?;
+                    if is_publish(&args) && self.is_logged_in_and_not_in_multi() && !self.is_subscribe_only() {
+                        Box::pin(self.execute_publishes(args, &mut requests, wire)).await?;
+                    } else {
+                        Box::pin(self.execute_connection_command(&args, wire)).await?;
+                    }
                     if self.has_quit {
                         return Ok(());
                     }
@@ -200,6 +209,33 @@ impl RedisSession {
         Ok(())
     }
 
+    /// Executes a `PUBLISH` and those that directly follow it, and appends their replies.
+    async fn execute_publishes(
+        &self,
+        first: Vec<Bytes>,
+        requests: &mut Peekable<impl Iterator<Item = RespRequest>>,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        wire.send_if_large(0).await?;
+        let started = Instant::now();
+        let mut sent = vec![(PendingPublish::send(COMMANDS, self, &first).await, first)];
+        while let Some(RespRequest::Command(args)) =
+            requests.next_if(|it| matches!(it, RespRequest::Command(args) if is_publish(args)))
+        {
+            self.show_to_monitors(&args);
+            sent.push((PendingPublish::send(COMMANDS, self, &args).await, args));
+        }
+        for (pending, args) in sent {
+            let reply = pending.reply().await;
+            let name = if is_keyword(&args[0], "PUBLISH") { "PUBLISH" } else { "SPUBLISH" };
+            self.client.lock_details().command = name;
+            self.port.stats().count_connection_command(name, started.elapsed(), &reply);
+            wire.has_written |= may_be_applied(&reply);
+            self.write_reply(&reply, wire);
+        }
+        Ok(())
+    }
+
     /// Executes a command that the connection handles itself, and appends its reply.
     async fn execute_connection_command(
         &mut self,
@@ -222,8 +258,10 @@ impl RedisSession {
         }
         let runs_now =
             command.filter(|command| self.is_logged_in_and_not_in_multi() && command.accepts_arg_count(args));
-        if let Some(ConnectionCommandHandler::Subscription(change)) = runs_now.map(|it| it.handler) {
+        let started = Instant::now();
+        let reply = if let Some(ConnectionCommandHandler::Subscription(change)) = runs_now.map(|it| it.handler) {
             self.subscriptions.apply_command(change, &args[1..], self.protocol, wire).await?;
+            RedisReply::Done
         } else {
             let executes = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
             let changes = runs_now
@@ -235,9 +273,12 @@ impl RedisSession {
             };
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             self.write_reply(&reply, wire);
-        }
+            reply
+        };
         drop(in_flight);
-        self.port.stats().count_connection_command();
+        if let Some(name) = command.map(|it| it.name).or_else(|| Some(CommandSpec::by_name(&args[0])?.1.name)) {
+            self.port.stats().count_connection_command(name, started.elapsed(), &reply);
+        }
         Ok(())
     }
 
@@ -256,15 +297,17 @@ impl RedisSession {
     fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
         if let Err(why) = COMMANDS.check_acl_for_command(self, &args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
+            self.port.stats().count_rejection(&args[0]);
             return ClassifiedRedisCommand::Refused(why);
         }
+        self.show_to_monitors(&args);
         if !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
             return ClassifiedRedisCommand::Connection(args);
         }
         let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
             return ClassifiedRedisCommand::Connection(args);
         };
-        if operation.keys == KeySpec::NONE {
+        if operation.keys == KeySpec::NONE || operation.keys.first == 2 && is_memory_stats(&args) {
             return ClassifiedRedisCommand::Connection(args);
         }
         args.remove(0);
@@ -278,7 +321,20 @@ impl RedisSession {
                 Some(wait) => ClassifiedRedisCommand::Blocking(call, wait),
                 None => ClassifiedRedisCommand::Batched(call),
             },
-            Err(why) => ClassifiedRedisCommand::Refused(why),
+            Err(why) => {
+                self.port.stats().count_rejection(operation.name.as_bytes());
+                ClassifiedRedisCommand::Refused(why)
+            }
+        }
+    }
+
+    fn show_to_monitors(&self, args: &[Bytes]) {
+        if self.port.monitors.is_active()
+            && let Some(shown) = shown_arg_count(args, self.needs_login())
+        {
+            let line =
+                monitor::format_line(self.port.node.wall_ms(), self.db.number(), self.client.address(), args, shown);
+            self.port.monitors.send(&line);
         }
     }
 
@@ -327,6 +383,9 @@ impl RedisSession {
             let queued = call.and_then(|call| self.transaction.enqueue(call, args));
             let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
             return queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()));
+        }
+        if is_memory_stats(args) {
+            return memory_stats(&self.port);
         }
         COMMANDS.run(self, args).await
     }
@@ -382,6 +441,21 @@ fn is_error_deferred_to_exec(operation: &CommandSpec, args: usize, why: &Failure
     matches!(why.kind(), FailureKind::InvalidArgument | FailureKind::WrongArity)
         && operation.keys != KeySpec::NONE
         && CommandArity::from_synopsis(operation.synopsis).accepts(args)
+}
+
+/// Returns how many of a command's words monitors see; the rest may be secrets. They see nothing of administrators'
+/// commands, as in Redis, nor of unknown ones, which may be a password typed in the wrong place.
+fn shown_arg_count(args: &[Bytes], needs_login: bool) -> Option<usize> {
+    match COMMANDS.find_by_name(&args[0]) {
+        Some(command) if command.name == "AUTH" => Some(1),
+        Some(command) if command.name == "HELLO" => Some(2),
+        _ if needs_login => None,
+        Some(command) => {
+            let access = command.permission(args.get(1).map_or(b"", |arg| arg)).access;
+            (access != RequiredAccess::Admin).then_some(args.len())
+        }
+        None => CommandSpec::by_name(&args[0]).map(|_| args.len()),
+    }
 }
 
 /// Whether a write with this reply was or may have been applied.

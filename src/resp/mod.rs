@@ -11,6 +11,7 @@
 //!       batch      one shard's commands in one request
 //!       split      commands about several slots: MGET and similar
 //!     pop          blocking pops: BLPOP and similar
+//!     publish      PUBLISH, and its count of all nodes' subscribers
 //!     reply        replies -> bytes
 //!     subscriptions  the client's subscriptions and their messages
 //!     tracking     invalidations for the client's cache
@@ -19,6 +20,9 @@
 //!     capacity     memory budgets for requests, replies and open transactions
 //!     stats        call counts and latencies: SLOWLOG, LATENCY
 //!     cluster      the slot map for cluster clients
+//!     sentinel     the node that Sentinel clients are sent to
+//!     monitor      the commands that MONITOR shows
+//!     traffic      bytes received and sent
 //!   commands     the table of the commands that are not data operations, and their handlers
 //!     command      how one is declared, checked and run
 //! ```
@@ -42,16 +46,20 @@ mod command;
 mod commands;
 mod connection;
 mod dispatch;
+mod monitor;
 mod parser;
 mod pipeline;
 mod pop;
 mod port;
+mod publish;
 mod reply;
+mod sentinel;
 mod session;
 mod split;
 mod stats;
 mod subscriptions;
 mod tracking;
+mod traffic;
 mod transaction;
 mod wire;
 

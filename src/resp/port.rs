@@ -15,9 +15,12 @@ use tokio::time::Instant;
 use super::capacity::RedisPortMemoryBudgets;
 use super::clients::{RedisClientInfo, RedisClientRegistry};
 use super::cluster::HttpToRedisClusterPortOffset;
+use super::monitor::MonitorRegistry;
 use super::reply;
+use super::sentinel::Sentinel;
 use super::stats::RedisPortStats;
 use super::tracking::table::TrackingTable;
+use super::traffic::TrafficCounters;
 use crate::access::Authenticator;
 use crate::config::RedisTimeout;
 use crate::listener::{ConnectionLimitPolicy, ConnectionTable};
@@ -43,6 +46,10 @@ pub(crate) struct RedisPortState {
     pub(super) authenticator: Arc<Authenticator>,
     /// How cluster clients find the other nodes, if it serves them.
     pub(super) cluster: Option<HttpToRedisClusterPortOffset>,
+    /// Present on the plain port.
+    pub(super) sentinel: Option<Arc<Sentinel>>,
+    pub(super) monitors: Arc<MonitorRegistry>,
+    pub(super) traffic: TrafficCounters,
     pub(super) number: u16,
     pub(super) clients: Arc<RedisClientRegistry>,
     pub(super) connections: Arc<ConnectionTable>,
@@ -71,6 +78,9 @@ impl RedisPortState {
             node: node.with_forwarding(route),
             authenticator,
             cluster,
+            sentinel: None,
+            monitors: Arc::default(),
+            traffic: TrafficCounters::default(),
             number,
             clients: Arc::default(),
             connections,
@@ -86,6 +96,11 @@ impl RedisPortState {
     /// Returns the deadline of a command that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout.duration
+    }
+
+    /// Serves Sentinel clients that ask for the master `name`. They reach this port at `address`.
+    pub(crate) fn start_sentinel(&mut self, name: &str, address: &str) {
+        self.sentinel = Some(Sentinel::start(&self.node, name, address));
     }
 
     pub(super) fn stats(&self) -> MutexGuard<'_, RedisPortStats> {

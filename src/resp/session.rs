@@ -8,6 +8,7 @@ use steadfast_raft::node::api::ReadConsistency;
 use tokio::time::Instant;
 
 use super::clients::{RedisClientDetails, RedisClientInfo};
+use super::monitor::Monitor;
 use super::port::RedisPortState;
 use super::reply::{ReplyBuffer, RespVersion};
 use super::subscriptions::RedisSubscriptions;
@@ -32,6 +33,7 @@ pub(super) struct RedisSession {
     pub(super) transaction: MultiState,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) tracking: ConnectionTracking,
+    pub(super) monitor: Option<Monitor>,
     pub(super) has_quit: bool,
 }
 
@@ -53,6 +55,7 @@ impl RedisSession {
             transaction,
             subscriptions,
             tracking: ConnectionTracking::default(),
+            monitor: None,
             has_quit: false,
         }
     }
@@ -85,21 +88,41 @@ impl RedisSession {
 
     /// Appends messages for the client. Returns whether there were any.
     pub(super) fn buffer_pubsub_messages(&mut self, replies: &mut ReplyBuffer) -> bool {
-        self.buffer_invalidations(replies) | (0 < self.subscriptions.write_messages(replies, self.protocol))
+        self.buffer_invalidations(replies)
+            | self.buffer_monitor_lines(replies)
+            | (0 < self.subscriptions.write_messages(replies, self.protocol))
     }
 
     pub(super) fn buffer_invalidations(&self, replies: &mut ReplyBuffer) -> bool {
         self.client.invalidations.write(replies, self.protocol, self.subscriptions.is_subscribed())
     }
 
+    /// Appends the lines of `MONITOR`, or disconnects a client that is no longer an administrator.
+    fn buffer_monitor_lines(&self, replies: &mut ReplyBuffer) -> bool {
+        let Some(monitor) = &self.monitor else { return false };
+        if self.needs_login() || self.login.node.caller_rights_if_restricted() != Ok(None) {
+            self.client.abort();
+            return false;
+        }
+        monitor.write_lines(replies, self.protocol)
+    }
+
     /// Waits for a message to push, unless there `is_already` one.
     pub(super) async fn wait_for_pubsub_messages(&self, is_already: bool) {
-        if !is_already {
-            tokio::select! {
-                biased;
-                () = self.client.invalidations.filled() => {}
-                () = self.subscriptions.messages_ready() => {}
+        if is_already {
+            return;
+        }
+        let lines_ready = async {
+            match &self.monitor {
+                Some(monitor) => monitor.lines_ready().await,
+                None => std::future::pending().await,
             }
+        };
+        tokio::select! {
+            biased;
+            () = self.client.invalidations.filled() => {}
+            () = self.subscriptions.messages_ready() => {}
+            () = lines_ready => {}
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Call counts and latencies per command: `SLOWLOG`, `LATENCY`, and parts of `INFO`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ const BUCKETS: usize = 32;
 pub(super) struct RedisPortStats {
     /// Indexed by operation number, from 1.
     commands: Vec<CommandLatencyStats>,
-    /// Commands handled by the connection itself.
-    connection_commands: u64,
+    /// Commands handled by the connection itself, by name.
+    connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
     hits: u64,
     misses: u64,
     failures: u64,
@@ -55,6 +55,10 @@ pub(super) struct SlowlogSettings {
 #[derive(Clone, Debug, Default)]
 struct CommandLatencyStats {
     calls: u64,
+    /// Calls that ran and returned an error.
+    failed: u64,
+    /// Calls that were refused before they ran, which `calls` leaves out.
+    rejected: u64,
     total_time: Duration,
     buckets: [u32; BUCKETS],
 }
@@ -73,7 +77,7 @@ impl Default for RedisPortStats {
     fn default() -> Self {
         Self {
             commands: vec![CommandLatencyStats::default(); OPERATIONS.len() + 1],
-            connection_commands: 0,
+            connection_commands: BTreeMap::new(),
             hits: 0,
             misses: 0,
             failures: 0,
@@ -104,12 +108,8 @@ impl RedisPortStats {
     /// Records the duration of a batch of calls, including waiting.
     pub(super) fn record_latency(&mut self, calls: &[RedisCall], client: &RedisClientInfo, at_ms: u64, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
         for call in calls {
-            let counted = &mut self.commands[usize::from(call.operation)];
-            counted.calls += 1;
-            counted.total_time += took;
-            counted.buckets[bucket.min(BUCKETS - 1)] += 1;
+            self.commands[usize::from(call.operation)].record(took);
         }
         let SlowlogSettings { slowlog_threshold_us, latency_threshold_ms, .. } = self.settings;
         if u64::try_from(slowlog_threshold_us).is_ok_and(|least| least <= us) {
@@ -125,17 +125,39 @@ impl RedisPortStats {
         }
     }
 
-    pub(super) fn count_connection_command(&mut self) {
-        self.connection_commands += 1;
+    /// Counts a command that a connection has answered, or an operation that it has queued for a transaction.
+    pub(super) fn count_connection_command(&mut self, name: &'static str, took: Duration, reply: &RedisReply) {
+        let counted = match CommandSpec::by_name(name.as_bytes()) {
+            Some((number, _)) => &mut self.commands[usize::from(number)],
+            None => self.connection_commands.entry(name).or_default(),
+        };
+        counted.record(took);
+        let has_failed = u64::from(reply.failure().is_some());
+        counted.failed += has_failed;
+        self.failures += has_failed;
+    }
+
+    /// Counts a command that was refused before it ran.
+    pub(super) fn count_rejection(&mut self, name: &[u8]) {
+        self.failures += 1;
+        if let Some((number, _)) = CommandSpec::by_name(name) {
+            self.commands[usize::from(number)].rejected += 1;
+        }
     }
 
     pub(super) fn count_hits_and_misses(&mut self, call: &RedisCall, output: &RedisReply) {
         match output {
-            RedisReply::Failed(_) | RedisReply::Error(_) => self.failures += 1,
+            RedisReply::Failed(_) | RedisReply::Error(_) => {
+                self.failures += 1;
+                self.commands[usize::from(call.operation)].failed += 1;
+            }
             _ if call.is_write() => {}
-            RedisReply::Bytes(_) => self.hits += 1,
             RedisReply::Nil | RedisReply::NilList => self.misses += 1,
-            RedisReply::List(list) => list.iter().for_each(|output| self.count_hits_and_misses(call, output)),
+            RedisReply::List(list) if CommandSpec::by_number(call.operation).is_some_and(|it| it.name == "MGET") => {
+                list.iter().for_each(|output| self.count_hits_and_misses(call, output));
+            }
+            RedisReply::List(list) if list.is_empty() => self.misses += 1,
+            RedisReply::Bytes(_) | RedisReply::List(_) => self.hits += 1,
             RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
             RedisReply::Done
             | RedisReply::Integer(_)
@@ -157,7 +179,8 @@ impl RedisPortStats {
 
     pub(super) fn reset_command_counters(&mut self) {
         self.commands.fill(CommandLatencyStats::default());
-        (self.connection_commands, self.hits, self.misses, self.failures) = (0, 0, 0, 0);
+        self.connection_commands.clear();
+        (self.hits, self.misses, self.failures) = (0, 0, 0);
     }
 
     fn record_slowlog(&mut self, call: &RedisCall, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
@@ -229,9 +252,9 @@ impl RedisPortStats {
 
     /// Returns the commands that were called, with their client-facing names.
     fn called_commands(&self) -> impl Iterator<Item = (String, &CommandLatencyStats)> {
-        let counted = OPERATIONS.iter().zip(&self.commands[1..]);
-        let counted = counted.filter(|(_, counted)| 0 < counted.calls);
-        counted.map(|(operation, counted)| (operation.name.to_ascii_lowercase(), counted))
+        let operations = OPERATIONS.iter().map(|it| &it.name).zip(&self.commands[1..]);
+        let counted = operations.chain(&self.connection_commands).filter(|(_, it)| 0 < it.calls + it.rejected);
+        counted.map(|(name, counted)| (name.to_ascii_lowercase(), counted))
     }
 
     pub(super) fn latency_histogram(&self, names: &[Bytes]) -> RedisReply {
@@ -280,7 +303,7 @@ impl RedisPortStats {
     }
 
     pub(super) fn write_stats(&self, out: &mut String) {
-        let commands = self.connection_commands + self.commands.iter().map(|it| it.calls).sum::<u64>();
+        let commands = self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum::<u64>();
         let Self { hits, misses, failures, .. } = self;
         write!(
             out,
@@ -291,14 +314,14 @@ impl RedisPortStats {
     }
 
     pub(super) fn write_commandstats(&self, out: &mut String) {
-        for (name, CommandLatencyStats { calls, total_time, .. }) in self.called_commands() {
+        for (name, CommandLatencyStats { calls, failed, rejected, total_time, .. }) in self.called_commands() {
             let us = total_time.as_micros();
             #[expect(clippy::cast_precision_loss, reason = "it is shown with two digits")]
-            let each = us as f64 / *calls as f64;
+            let each = us as f64 / (*calls).max(1) as f64;
             write!(
                 out,
-                "cmdstat_{name}:calls={calls},usec={us},usec_per_call={each:.2},rejected_calls=0,\
-                 failed_calls=0\r\n"
+                "cmdstat_{name}:calls={calls},usec={us},usec_per_call={each:.2},rejected_calls={rejected},\
+                 failed_calls={failed}\r\n"
             )
             .expect("a text takes all");
         }
@@ -314,6 +337,14 @@ impl RedisPortStats {
 }
 
 impl CommandLatencyStats {
+    fn record(&mut self, took: Duration) {
+        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
+        self.calls += 1;
+        self.total_time += took;
+        self.buckets[bucket.min(BUCKETS - 1)] += 1;
+    }
+
     /// Returns microseconds, ascending, and how many calls took that long or less.
     fn cumulative_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut calls = 0;

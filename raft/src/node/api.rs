@@ -188,6 +188,17 @@ pub struct NodeReachability {
     pub unreachable: Option<UnreachableReason>,
 }
 
+/// A node, as Redis clients are told of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisNode {
+    pub node: NodeId,
+    pub is_local: bool,
+    /// `host:port` of its plain Redis port. `None`: that is closed, or it has not said, as before release 0.3.
+    pub address: Option<String>,
+    /// Whether it is connected and was heard lately; for the local node, whether it is not stopping.
+    pub is_up: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
     pub node: NodeId,

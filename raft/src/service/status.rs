@@ -17,7 +17,7 @@ use crate::cluster::status::cache::{
 };
 use crate::cluster::status::health::{RunningImportGuard, UnreadyNodesAndWarnings};
 use crate::cluster::status::metrics::TwoMetricLabels;
-use crate::node::api::{ClientRoutingTable, LocalClusterStatus, NodeReport, ShardReport};
+use crate::node::api::{ClientRoutingTable, LocalClusterStatus, NodeReport, RedisNode, ShardReport, ShardRoute};
 use crate::replica::Shard;
 use crate::replica::namespaces::NamespaceCacheStats;
 use crate::transport::exchange::ClientPorts;
@@ -82,6 +82,29 @@ impl Node {
     /// Tells the peers at which ports this node serves clients. Only the first call counts.
     pub fn set_advertised_client_ports(&self, ports: ClientPorts) {
         self.inner.monitor.ports.get_or_init(|| ports);
+    }
+
+    /// Tells the peers the `host:port` at which clients reach the plain Redis port. Only the first call counts.
+    pub fn advertise_redis_address(&self, address: String) {
+        self.inner.monitor.redis_address.get_or_init(|| address);
+        self.inner.ctx.transport().trigger_status_exchange();
+    }
+
+    /// Returns the nodes of the cluster, by id, without asking anyone.
+    pub fn redis_nodes(&self) -> Vec<RedisNode> {
+        self.inner.monitor.redis_nodes()
+    }
+
+    /// Returns the route of the first shard that owns slots. Without a replica here, its leader is the one that
+    /// reports leading it.
+    pub fn first_shard_route(&self) -> Option<ShardRoute> {
+        let (table, monitor) = (self.inner.ctx.routing_table(), &self.inner.monitor);
+        let record = table.cluster_map().shards().values().find(|record| !record.slots.is_empty())?;
+        let mut route = monitor.shard_route(record);
+        if self.inner.replicas.get(route.shard).is_none() {
+            route.leader = monitor.peer_reports.latest_leader(record.group);
+        }
+        Some(route)
     }
 
     pub fn track_running_import(&self) -> RunningImportGuard {

@@ -74,6 +74,8 @@ pub struct NodeHealthReport {
     pub import_evicted_keys: u64,
     /// Where it serves clients, once it does.
     pub ports: Option<ClientPorts>,
+    /// `host:port` at which clients reach its plain Redis port, if that is open.
+    pub redis_address: Option<String>,
 }
 
 /// The ports that clients are redirected to.
@@ -164,6 +166,7 @@ layout!(struct PeerStatusMessage {
 layout!(struct NodeHealthReport {
     unready: OptionalValueCodec(TruncatingTextCodec),
     memory_bytes, memory_bytes_max, is_memory_full, import_evicted_keys, ports,
+    redis_address: OptionalValueCodec(TruncatingTextCodec),
 });
 layout!(struct ClientPorts { http, redis_cluster });
 layout!(struct ReplicaReport {

@@ -92,6 +92,9 @@ pub enum AccessDenied {
     Channel(&'static str),
 }
 
+/// Sentinel clients log in at the address that a message on this channel names, so users may not publish there.
+pub const SWITCH_MASTER_CHANNEL: &[u8] = b"+switch-master";
+
 /// Commands of `@dangerous` besides those of administrators: they take long, or destroy much.
 const DANGEROUS: [&str; 6] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO"];
 
@@ -178,6 +181,9 @@ impl UserRights {
                 // Only nodes publish these, and each is checked as it is delivered.
                 let watches = self.0.iter().any(|grant| !grant.watch.is_empty());
                 return watches && !permission.name.ends_with("PUBLISH");
+            }
+            if permission.name == "PUBLISH" && name == SWITCH_MASTER_CHANNEL {
+                return false;
             }
             self.allowed_prefixes(permission).any(|prefix| name.starts_with(prefix))
         };

@@ -1,6 +1,7 @@
 //! `INFO`: what clients, exporters and monitors read, as of this node.
 
 use std::fmt::Write;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use procfs::process::Process;
@@ -10,8 +11,9 @@ use steadfast_raft::service::pubsub::SubscriptionKind;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::keyspace::usage::KeyTotals;
 
+use crate::resp::command::is_keyword;
 use crate::resp::port::RedisPortState;
-use crate::resp::reply::report_reply;
+use crate::resp::reply::{count_reply, report_reply, text_reply};
 
 /// Writes a section: lines of names and values.
 type InfoSectionFn = fn(&RedisPortState, &mut InfoSectionText);
@@ -108,6 +110,19 @@ fn write_memory_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     lines.add("mem_allocator", "mimalloc");
 }
 
+/// Whether these words are `MEMORY STATS`. The other `MEMORY` is an operation on a key.
+pub(in crate::resp) fn is_memory_stats(args: &[Bytes]) -> bool {
+    matches!(args, [name, subcommand] if is_keyword(name, "MEMORY") && is_keyword(subcommand, "STATS"))
+}
+
+pub(in crate::resp) fn memory_stats(port: &RedisPortState) -> RedisReply {
+    let shards = port.node.status().shards;
+    let (keys, bytes) = shards.iter().fold((0, 0), |(keys, bytes), shard| (keys + shard.keys, bytes + shard.bytes));
+    let fields =
+        [("keys.count", keys), ("keys.bytes-per-key", bytes.checked_div(keys).unwrap_or(0)), ("dataset.bytes", bytes)];
+    RedisReply::Map(fields.map(|(name, value)| (text_reply(name), count_reply(value))).into())
+}
+
 fn write_process_memory(lines: &mut InfoSectionText) -> ProcResult<()> {
     let process = Process::myself()?;
     lines.add_size_raw_and_human("used_memory_rss", process.stat()?.rss_bytes().get());
@@ -123,6 +138,8 @@ fn write_persistence_section(port: &RedisPortState, lines: &mut InfoSectionText)
     lines.add("loading", u8::from(port.node.status().map_version == SlotMapEpoch(0)));
     // Each acknowledged write is on disk, as with appendfsync always.
     lines.add("rdb_changes_since_last_save", 0);
+    lines.add("rdb_bgsave_in_progress", 0);
+    lines.add("rdb_last_save_time", port.node.wall_ms() / 1_000);
     lines.add("aof_enabled", 1);
 }
 
@@ -132,9 +149,8 @@ fn write_stats_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let removed = port.node.removed_key_counts();
     lines.add("expired_keys", removed.expired);
     lines.add("evicted_keys", removed.evicted);
-    let counts = port.node.cache_stats();
-    lines.add("keyspace_hits", counts.hits);
-    lines.add("keyspace_misses", counts.misses);
+    lines.add("total_net_input_bytes", port.traffic.input_bytes.load(Relaxed));
+    lines.add("total_net_output_bytes", port.traffic.output_bytes.load(Relaxed));
     lines.add("pubsub_channels", port.node.local_subscription_count(SubscriptionKind::Channel));
     lines.add("pubsub_patterns", port.node.local_subscription_count(SubscriptionKind::Pattern));
     lines.add("pubsubshard_channels", port.node.local_subscription_count(SubscriptionKind::ShardChannel));

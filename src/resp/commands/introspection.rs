@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use steadfast_state::commands::args::{CommandArity, SYNTAX_ERROR, unknown_subcommand};
+use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::RedisReply;
-use steadfast_state::permissions::AclCategory;
+use steadfast_state::failure::Failure;
+use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 
 use crate::resp::command::ConnectionCommandHandler::{Immediate, Subscription};
 use crate::resp::command::{
@@ -21,9 +23,49 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
         Immediate(|it| Ok(count_reply(DataOrConnectionCommand::all(it.table).count()))),
     ),
     RedisSubcommandSpec("DOCS", 0..=UNLIMITED_ARGS, &[], Immediate(command_docs)),
-    RedisSubcommandSpec("GETKEYS", 1..=UNLIMITED_ARGS, &[], Immediate(command_getkeys)),
+    RedisSubcommandSpec(
+        "GETKEYS",
+        1..=UNLIMITED_ARGS,
+        &[],
+        Immediate(|it| Ok(RedisReply::List(find_keys(it.args)?.1))),
+    ),
+    RedisSubcommandSpec("GETKEYSANDFLAGS", 1..=UNLIMITED_ARGS, &[], Immediate(command_getkeysandflags)),
     RedisSubcommandSpec("INFO", 0..=UNLIMITED_ARGS, &[], Immediate(command_info)),
     RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[], Immediate(command_list)),
+];
+
+/// Most names of one `COMMAND INFO`, whose entries are far larger than the names.
+const INFO_NAMES_MAX: usize = 1_000;
+
+/// Hints for cluster clients and client-side caches, and the commands that have them.
+const TIPS: &[(&str, &[&str])] = &[
+    (
+        "nondeterministic_output",
+        &[
+            "DUMP",
+            "HPTTL",
+            "HRANDFIELD",
+            "HSCAN",
+            "HTTL",
+            "INFO",
+            "LASTSAVE",
+            "PTTL",
+            "RANDOMKEY",
+            "SCAN",
+            "SPOP",
+            "SRANDMEMBER",
+            "SSCAN",
+            "TIME",
+            "TTL",
+            "XPENDING",
+            "ZRANDMEMBER",
+            "ZSCAN",
+        ],
+    ),
+    ("request_policy:all_shards", &["DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS", "PING"]),
+    ("request_policy:multi_shard", &["DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"]),
+    ("response_policy:agg_sum", &["DBSIZE", "DEL", "EXISTS", "TOUCH", "UNLINK"]),
+    ("response_policy:all_succeeded", &["FLUSHALL", "FLUSHDB", "MSET", "PING"]),
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -39,12 +81,16 @@ impl DataOrConnectionCommand {
         operations.map(|it| Self::Operation(it)).chain(table.0.iter().map(Self::Connection))
     }
 
+    fn find(table: ConnectionCommandTable, name: &[u8]) -> Option<Self> {
+        Self::all(table).find(|it| is_keyword(name, it.name()))
+    }
+
     /// Finds the commands with these names; all, if there are none.
     fn find_by_names(table: ConnectionCommandTable, names: &[Bytes]) -> Vec<Option<Self>> {
         if names.is_empty() {
             return Self::all(table).map(Some).collect();
         }
-        names.iter().map(|name| Self::all(table).find(|it| is_keyword(name, it.name()))).collect()
+        names.iter().map(|name| Self::find(table, name)).collect()
     }
 
     fn name(self) -> &'static str {
@@ -58,31 +104,101 @@ impl DataOrConnectionCommand {
         text_reply(&self.name().to_ascii_lowercase())
     }
 
-    /// Returns its `COMMAND` entry: name, arity, flags and key positions.
-    fn info_reply(self) -> RedisReply {
-        let (args, keys, flag) = match self {
-            Self::Operation(it) if it.is_write() => (it.synopsis, it.keys, Some("write")),
-            Self::Operation(it) => (it.synopsis, it.keys, Some("readonly")),
-            Self::Connection(own) => {
-                let is_pubsub = own.access.0 == AclCategory::PubSub || matches!(own.handler, Subscription(_));
-                (own.synopsis, own.keys, is_pubsub.then_some("pubsub"))
+    fn synopsis_and_keys(self) -> (&'static str, KeySpec) {
+        match self {
+            Self::Operation(it) => (it.synopsis, it.keys),
+            Self::Connection(own) => (own.synopsis, own.keys),
+        }
+    }
+
+    /// Returns the permission that it needs with this subcommand; with an empty one, the least.
+    fn permission(self, subcommand: &str) -> CommandPermission {
+        match self {
+            Self::Operation(it) => {
+                let (number, _) = CommandSpec::by_name(it.name.as_bytes()).expect("it is listed");
+                CommandPermission::for_command(number)
             }
+            Self::Connection(own) => own.permission(subcommand.as_bytes()),
+        }
+    }
+
+    /// Returns the names of its subcommands, each with its arity.
+    fn subcommands(self) -> Vec<(&'static str, i64)> {
+        match self {
+            // A subcommand precedes the key.
+            Self::Operation(it) if (it.keys.first, it.keys.last) == (2, 2) => {
+                let names = it.synopsis.split(' ').next().unwrap_or_default().split('|');
+                names.map(|name| (name, self.arity())).collect()
+            }
+            Self::Operation(_) => Vec::new(),
+            Self::Connection(own) => {
+                let with_arity =
+                    |it: &RedisSubcommandSpec| (it.0, redis_arity(it.1.start() + 2, it.1.start() < it.1.end()));
+                own.subcommands.iter().map(with_arity).collect()
+            }
+        }
+    }
+
+    fn arity(self) -> i64 {
+        let CommandArity { required, is_variadic } = CommandArity::from_synopsis(self.synopsis_and_keys().0);
+        redis_arity(required + 1, is_variadic)
+    }
+
+    fn is_pubsub(self) -> bool {
+        matches!(self, Self::Connection(own) if own.access.0 == AclCategory::PubSub || matches!(own.handler, Subscription(_)))
+    }
+
+    fn is_write(self) -> bool {
+        matches!(self, Self::Operation(it) if it.is_write()) || self.permission("").access == RequiredAccess::Write
+    }
+
+    fn flags(self, permission: CommandPermission) -> RedisReply {
+        let (synopsis, keys) = self.synopsis_and_keys();
+        let reads = matches!(self, Self::Operation(_)) || permission.matches_rule("@read");
+        let flags = [
+            ("write", self.is_write()),
+            ("readonly", reads && !self.is_write()),
+            ("admin", permission.access == RequiredAccess::Admin),
+            ("pubsub", self.is_pubsub()),
+            ("no_auth", permission.access == RequiredAccess::Nothing),
+            ("blocking", synopsis.contains("timeout") && keys != KeySpec::NONE || synopsis.contains("BLOCK ")),
+            // Clients then use the key specifications, or COMMAND GETKEYS.
+            ("movablekeys", 0 < keys.numkeys_at || keys.has_sort_options || keys.after_streams),
+        ];
+        status_set(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)))
+    }
+
+    /// Returns what it may do to each of its keys. A write's sources count as written too.
+    fn key_flags(self) -> &'static [&'static str] {
+        match self {
+            _ if self.is_pubsub() => &["not_key"],
+            _ if self.is_write() => &["RW", "access", "update"],
+            Self::Operation(_) | Self::Connection(_) => &["RO", "access"],
+        }
+    }
+
+    /// Returns its `COMMAND` entry, or that of a subcommand with this name and arity.
+    fn info_reply(self, subcommand: Option<(&str, i64)>) -> RedisReply {
+        let (_, keys) = self.synopsis_and_keys();
+        let permission = self.permission(subcommand.map_or("", |it| it.0));
+        let groups = ["@read", "@write", "@dangerous"].into_iter().filter(|it| permission.matches_rule(it));
+        let categories = groups.map(str::to_owned).chain([format!("@{}", permission.category.name())]);
+        let tips = TIPS.iter().filter(|(_, names)| names.contains(&self.name())).map(|(tip, _)| text_reply(tip));
+        let (name, arity, subcommands) = match subcommand {
+            Some((name, arity)) => (format!("{}|{name}", self.name()), arity, Vec::new()),
+            None => (self.name().to_owned(), self.arity(), self.subcommands()),
         };
-        let KeySpec { first, last, step, numkeys_at, has_sort_options, after_streams } = keys;
-        // If an argument gives the key count, clients use COMMAND GETKEYS.
-        let waits = args.contains("timeout") && keys != KeySpec::NONE;
-        let flags = flag.into_iter().chain(waits.then_some("blocking"));
-        let is_open_ended = 0 < numkeys_at || has_sort_options || after_streams;
-        let flags = flags.chain(is_open_ended.then_some("movablekeys"));
-        let CommandArity { required, is_variadic } = CommandArity::from_synopsis(args);
-        let arity = i64::try_from(required + 1).expect("a few words");
         RedisReply::List(vec![
-            self.lowercase_name(),
-            RedisReply::Integer(if is_variadic { -arity } else { arity }),
-            RedisReply::List(flags.map(|flag| RedisReply::Status(flag.into())).collect()),
-            RedisReply::Integer(first.into()),
-            RedisReply::Integer(last.into()),
-            RedisReply::Integer(step.into()),
+            text_reply(&name.to_ascii_lowercase()),
+            RedisReply::Integer(arity),
+            self.flags(permission),
+            RedisReply::Integer(keys.first.into()),
+            RedisReply::Integer(keys.last.into()),
+            RedisReply::Integer(if keys.first == 0 { 0 } else { keys.step.into() }),
+            RedisReply::Set(categories.map(|it| RedisReply::Status(it.into())).collect()),
+            RedisReply::Set(tips.collect()),
+            RedisReply::List(key_specs(keys, self.key_flags())),
+            RedisReply::List(subcommands.into_iter().map(|it| self.info_reply(Some(it))).collect()),
         ])
     }
 
@@ -112,8 +228,20 @@ pub(super) fn bare_command_info_or_help(it: ConnectionCommandContext<'_>) -> Res
 }
 
 fn command_info(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let commands = DataOrConnectionCommand::find_by_names(it.table, it.args).into_iter();
-    Ok(RedisReply::List(commands.map(|it| it.map_or(RedisReply::Nil, DataOrConnectionCommand::info_reply)).collect()))
+    if it.args.is_empty() {
+        return Ok(RedisReply::List(DataOrConnectionCommand::all(it.table).map(|it| it.info_reply(None)).collect()));
+    }
+    let entry = |name: &Bytes| {
+        let mut parts = name.splitn(2, |byte| *byte == b'|');
+        let command = DataOrConnectionCommand::find(it.table, parts.next()?)?;
+        let Some(asked) = parts.next() else { return Some(command.info_reply(None)) };
+        let subcommand = command.subcommands().into_iter().find(|(name, _)| is_keyword(asked, name))?;
+        Some(command.info_reply(Some(subcommand)))
+    };
+    if INFO_NAMES_MAX < it.args.len() {
+        return Err(format!("COMMAND INFO takes at most {INFO_NAMES_MAX} names; give none to get all commands").into());
+    }
+    Ok(RedisReply::List(it.args.iter().map(|name| entry(name).unwrap_or(RedisReply::Nil)).collect()))
 }
 
 fn command_docs(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -122,13 +250,28 @@ fn command_docs(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 fn command_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let names = DataOrConnectionCommand::all(it.table).map(DataOrConnectionCommand::lowercase_name);
-    if it.args.is_empty() { Ok(RedisReply::List(names.collect())) } else { Err(SYNTAX_ERROR) }
+    let mut commands: Vec<_> = DataOrConnectionCommand::all(it.table).collect();
+    match it.args {
+        [] => {}
+        [filter, by, value] if is_keyword(filter, "FILTERBY") => {
+            let value = value.to_ascii_lowercase();
+            let category = format!("@{}", String::from_utf8_lossy(&value));
+            match by.to_ascii_uppercase().as_slice() {
+                b"ACLCAT" => commands.retain(|it| it.permission("").matches_rule(&category)),
+                b"MODULE" => commands.clear(),
+                b"PATTERN" => commands.retain(|it| glob_matches(&value, it.name().to_ascii_lowercase().as_bytes())),
+                _ => return Err(SYNTAX_ERROR),
+            }
+        }
+        _ => return Err(SYNTAX_ERROR),
+    }
+    Ok(RedisReply::List(commands.into_iter().map(DataOrConnectionCommand::lowercase_name).collect()))
 }
 
-fn command_getkeys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (_, operation) = CommandSpec::by_name(&it.args[0]).ok_or("Invalid command specified")?;
-    let args = &it.args[1..];
+/// Returns the operation that these words call, and its keys.
+fn find_keys(words: &[Bytes]) -> Result<(&'static CommandSpec, Vec<RedisReply>), Failure> {
+    let (_, operation) = CommandSpec::by_name(&words[0]).ok_or("Invalid command specified")?;
+    let args = &words[1..];
     if operation.keys != KeySpec::NONE && !CommandArity::from_synopsis(operation.synopsis).accepts(args.len()) {
         return Err("Invalid number of arguments specified for command".into());
     }
@@ -136,5 +279,56 @@ fn command_getkeys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if keys.is_empty() {
         return Err("The command has no key arguments".into());
     }
-    Ok(RedisReply::List(keys))
+    Ok((operation, keys))
+}
+
+fn command_getkeysandflags(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let (operation, keys) = find_keys(it.args)?;
+    let flags = status_set(DataOrConnectionCommand::Operation(operation).key_flags().iter().copied());
+    Ok(RedisReply::List(keys.into_iter().map(|key| RedisReply::List(vec![key, flags.clone()])).collect()))
+}
+
+/// Returns an arity as Redis gives it: the words, name included, and negative if there may be more.
+fn redis_arity(words: usize, is_variadic: bool) -> i64 {
+    let words = i64::try_from(words).expect("a few words");
+    if is_variadic { -words } else { words }
+}
+
+fn status_set(words: impl Iterator<Item = &'static str>) -> RedisReply {
+    RedisReply::Set(words.map(|word| RedisReply::Status(word.into())).collect())
+}
+
+/// Returns Redis's key specifications: for each run of keys, where it begins and how it goes on.
+fn key_specs(keys: KeySpec, flags: &'static [&'static str]) -> Vec<RedisReply> {
+    let number = |number: i16| RedisReply::Integer(number.into());
+    let step = |kind: &str, spec: RedisReply| map_reply([("type", text_reply(kind)), ("spec", spec)]);
+    let index = |at: u8| step("index", map_reply([("index", number(at.into()))]));
+    let range = |last: i16, by: u8, limit: i16| {
+        step("range", map_reply([("lastkey", number(last)), ("keystep", number(by.into())), ("limit", number(limit))]))
+    };
+    let mut runs = Vec::new();
+    if 0 < keys.first {
+        // Unless it counts from the end, the last is relative to the first.
+        let last = i16::from(keys.last) - if keys.last < 0 { 0 } else { i16::from(keys.first) };
+        runs.push((index(keys.first), range(last, keys.step, 0)));
+    }
+    if 0 < keys.numkeys_at {
+        let counted = map_reply([
+            ("keynumidx", number(0)),
+            ("firstkey", number(1)),
+            ("keystep", number(keys.step.max(1).into())),
+        ]);
+        runs.push((index(keys.numkeys_at), step("keynum", counted)));
+    }
+    if keys.after_streams {
+        let keyword = map_reply([("keyword", text_reply("STREAMS")), ("startfrom", number(1))]);
+        runs.push((step("keyword", keyword), range(-1, 1, 2)));
+    }
+    if keys.has_sort_options {
+        runs.push((step("unknown", map_reply([])), step("unknown", map_reply([]))));
+    }
+    let spec = |(begin, find)| {
+        map_reply([("flags", status_set(flags.iter().copied())), ("begin_search", begin), ("find_keys", find)])
+    };
+    runs.into_iter().map(spec).collect()
 }

@@ -11,12 +11,14 @@ use steadfast_state::commands::KeySpec;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};
 
+pub(super) use self::info::{is_memory_stats, memory_stats};
 use super::command::ConnectionCommandFlag::{
     AllowedWhileSubscribed, Audit, DeferredInMulti, ExtraIsSyntaxError, FiltersByRights, ImmediateInMulti, Publishes,
     RunsTransaction, Watches,
 };
 use super::command::ConnectionCommandHandler::{self, Async, Immediate, Subscription};
 use super::command::{ConnectionCommandTable, UNLIMITED_ARGS, declare_command};
+use super::reply::count_reply;
 use super::subscriptions::SubscriptionCommand;
 use crate::access::edit::AclChangeError;
 
@@ -29,6 +31,7 @@ mod introspection;
 mod keyspace;
 mod pubsub;
 mod script;
+mod sentinel;
 mod server;
 mod tracking;
 mod transaction;
@@ -57,11 +60,11 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("CACHING|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|REPLY|SETINFO|SETNAME|TRACKING|TRACKINGINFO|UNBLOCK [...]",
              "Inspects, configures and closes connections."),
     declare_command("CLUSTER", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Async(|it| Box::pin(server::cluster_command(it))))
-        .doc("COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|SHARDS|SLOTS [...]",
+        .doc("COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|REPLICAS|SHARDS|SLAVES|SLOTS [...]",
              "Returns the slot layout, on the Redis Cluster port."),
     declare_command("COMMAND", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::bare_command_info_or_help))
         .subcommands(introspection::SUBCOMMANDS)
-        .doc("[COUNT|DOCS|GETKEYS|INFO|LIST [...]]", "Describes the supported commands."),
+        .doc("[COUNT|DOCS|GETKEYS|GETKEYSANDFLAGS|INFO|LIST [...]]", "Describes the supported commands."),
     declare_command("CONFIG", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(config::SUBCOMMANDS)
         .doc("GET|RESETSTAT|SET [...]",
@@ -89,9 +92,16 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("KEYS", 1..=1, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::list_matching_keys(it))))
         .with_reply_size_bound(|_| limits::REPLY_BYTES_MAX)
         .doc("pattern", "Returns the keys that match a pattern. Fails above 100,000 keys or 16 MiB."),
+    declare_command("LASTSAVE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(|it| Ok(count_reply(it.session.port.node.wall_ms() / 1_000))))
+        .doc("", "Returns the current time: every acknowledged write is on disk."),
     declare_command("LATENCY", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::LATENCY)
         .doc("DOCTOR|GRAPH|HISTOGRAM|HISTORY|LATEST|RESET [...]", "Reports latency spikes and per-command latency."),
+    declare_command("MODULE", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
+        .subcommands(server::MODULE)
+        .doc("LIST [...]", "Returns no modules."),
+    declare_command("MONITOR", 0..=0, ADMIN, &[Audit("MONITOR")], Immediate(server::monitor))
+        .doc("", "Streams the commands that this port of this node receives."),
     declare_command("MULTI", 0..=0, TRANSACTION, &[ImmediateInMulti], Immediate(|it| it.session.transaction.begin()))
         .doc("", "Begins a transaction."),
     declare_command("PING", 0..=1, CONNECTION, &[DeferredInMulti], Immediate(client::ping))
@@ -99,9 +109,9 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[message]", "Returns the message, or PONG."),
     declare_command("PSUBSCRIBE", 1..=UNLIMITED_ARGS, PUBSUB, &[], subscribe_handler("psubscribe", Pattern))
         .doc("pattern [pattern ...]", "Subscribes to channels that match the patterns."),
-    declare_command("PUBLISH", 2..=2, PUBSUB, &[DeferredInMulti, Publishes], Async(|it| Box::pin(pubsub::publish(it, Channel))))
+    declare_command("PUBLISH", 2..=2, PUBSUB, &[DeferredInMulti, Publishes], Async(|it| Box::pin(pubsub::publish(it))))
         .doc("channel message",
-             "Sends a message to a channel's subscribers on all nodes, and returns their number on this node."),
+             "Sends a message to a channel's subscribers on all nodes, and returns their number; on the Redis Cluster port, only those at this node."),
     declare_command("PUBSUB", 1..=UNLIMITED_ARGS, PUBSUB, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(pubsub::SUBCOMMANDS)
         .doc("CHANNELS|NUMPAT|NUMSUB|SHARDCHANNELS|SHARDNUMSUB [...]", "Inspects subscriptions."),
@@ -119,6 +129,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Resets the connection's state."),
     declare_command("ROLE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(server::role))
         .doc("", "Returns `master`: every node accepts writes."),
+    declare_command("SAVE", 0..=0, ADMIN, &[], Immediate(|_| Ok(RedisReply::Done)))
+        .doc("", "Does nothing: every acknowledged write is on disk. There is no RDB file."),
     declare_command("SCAN", 1..=UNLIMITED_ARGS, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::scan(it))))
         .doc("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Iterates over keys with a cursor."),
     declare_command("SCRIPT", 1..=UNLIMITED_ARGS, SCRIPTING, &[DeferredInMulti, FiltersByRights], Immediate(introspection::help_or_unknown_subcommand))
@@ -126,10 +138,14 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("EXISTS|FLUSH|HELP|KILL|LOAD [...]", "Manages the script cache for EVALSHA, on all nodes."),
     declare_command("SELECT", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(client::select))
         .doc("db", "Selects one of the databases 0 to 15 for the connection."),
+    declare_command("SENTINEL", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
+        .subcommands(sentinel::SUBCOMMANDS)
+        .doc("CKQUORUM|GET-MASTER-ADDR-BY-NAME|MASTER|MASTERS|MYID|REPLICAS|SENTINELS|SLAVES [name]",
+             "Names a live node to Sentinel clients, on the plain port."),
     declare_command("SLOWLOG", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::SLOWLOG)
         .doc("GET|LEN|RESET [count]", "Returns recent slow commands."),
-    declare_command("SPUBLISH", 2..=2, PUBSUB, &[DeferredInMulti, Publishes], Async(|it| Box::pin(pubsub::publish(it, ShardChannel))))
+    declare_command("SPUBLISH", 2..=2, PUBSUB, &[DeferredInMulti, Publishes], Async(|it| Box::pin(pubsub::publish(it))))
         .key_spec(KeySpec::FIRST)
         .doc("shardchannel message", "Like PUBLISH, for shard channels."),
     declare_command("SSUBSCRIBE", 1..=UNLIMITED_ARGS, PUBSUB, &[], subscribe_handler("ssubscribe", ShardChannel))

@@ -8,6 +8,7 @@ use steadfast_state::failure::Failure;
 
 use crate::resp::command::ConnectionCommandHandler::Async;
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
+use crate::resp::publish::PendingPublish;
 use crate::resp::reply::count_reply;
 
 #[rustfmt::skip]
@@ -19,9 +20,8 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("SHARDNUMSUB", 0..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(count_subscribers(it, ShardChannel)))),
 ];
 
-pub(super) async fn publish(it: ConnectionCommandContext<'_>, to: SubscriptionKind) -> RespHandlerResult {
-    let published = it.session.port.node.publish(to, &it.args[0], &it.args[1]).await;
-    published.map(count_reply).map_err(|error| error.to_string().into())
+pub(super) async fn publish(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    Ok(PendingPublish::send(it.table, it.session, it.argv).await.reply().await)
 }
 
 async fn list_channels(it: ConnectionCommandContext<'_>, interest: SubscriptionKind) -> RespHandlerResult {

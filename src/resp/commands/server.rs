@@ -1,4 +1,4 @@
-//! Commands about the node and its cluster: `CLUSTER`, `SLOWLOG`, `LATENCY`, `WAIT`, `TIME`.
+//! Commands about the node and its cluster: `CLUSTER`, `SLOWLOG`, `LATENCY`, `MONITOR`, `WAIT`, `TIME`.
 
 use steadfast_codec::types::Slot;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer};
@@ -6,7 +6,7 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::keyspace;
-use crate::resp::cluster::RedisClusterTopology;
+use crate::resp::cluster::{RedisClusterTopology, redis_node_id};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
 use crate::resp::reply::{count_reply, report_reply, text_reply, unknown_or_wrong_arity};
@@ -29,6 +29,16 @@ pub(super) const SLOWLOG: &[RedisSubcommandSpec] = &[
 
 pub(super) fn role(_: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(RedisReply::List(vec![text_reply("master"), RedisReply::Integer(0), RedisReply::List(Vec::new())]))
+}
+
+pub(super) const MODULE: &[RedisSubcommandSpec] =
+    &[RedisSubcommandSpec("LIST", 0..=0, &[], Immediate(|_| Ok(RedisReply::List(Vec::new()))))];
+
+pub(super) fn monitor(ConnectionCommandContext { session, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    if session.monitor.is_none() {
+        session.monitor = Some(session.port.monitors.register(&session.client)?);
+    }
+    Ok(RedisReply::Done)
 }
 
 pub(super) fn time(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -56,15 +66,16 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
     let Some(cluster) = port.cluster else {
         return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());
     };
-    let routing = port.node.routing_info();
-    let topology = RedisClusterTopology { cluster, routing: &routing };
+    let (routing, nodes) = (port.node.routing_info(), port.node.redis_nodes());
+    let topology = RedisClusterTopology { cluster, routing: &routing, nodes: &nodes };
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
         (b"SLOTS", []) => topology.slots_reply(),
         (b"SHARDS", []) => topology.shards_reply(),
-        (b"NODES", []) => report_reply(&topology.format_nodes(port.node.status().member.map(|it| it.1))),
+        (b"NODES", []) => report_reply(&topology.format_nodes()),
+        (b"REPLICAS" | b"SLAVES", [master]) => topology.replicas_reply(master),
         (b"INFO", []) => report_reply(&topology.cluster_info_text()),
         (b"MYID", []) => match port.node.status().member {
-            Some((_, node)) => text_reply(&topology.redis_node_id(node)),
+            Some((_, node)) => text_reply(&redis_node_id(routing.cluster, node)),
             None => {
                 return Err(Failure::new(FailureKind::ClusterDown, "this node belongs to no cluster yet"));
             }

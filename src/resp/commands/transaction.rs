@@ -3,6 +3,7 @@
 use steadfast_state::entry::call::RedisReply;
 
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
+use crate::resp::publish::{PendingPublish, is_publish};
 
 pub(super) async fn watch(
     ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
@@ -24,13 +25,22 @@ pub(super) async fn handle_exec(
 ) -> RespHandlerResult {
     let executed = session.transaction.exec(&session.port, &session.login.node).await?;
     let Some((mut outputs, deferred)) = executed else { return Ok(RedisReply::NilList) };
+    let mut published = Vec::new();
     for (position, args) in deferred {
+        if is_publish(&args) {
+            published.push((position, PendingPublish::send(table, session, &args).await));
+            outputs.insert(position, RedisReply::Nil);
+            continue;
+        }
         // Rights may have changed since it was queued.
         let reply = match table.check_acl_for_command(session, &args) {
             Ok(()) => table.run(session, &args).await,
             Err(why) => why.into(),
         };
         outputs.insert(position, reply);
+    }
+    for (position, pending) in published {
+        outputs[position] = pending.reply().await;
     }
     Ok(RedisReply::List(outputs))
 }

@@ -150,6 +150,35 @@ fn revoked_rights_apply_to_open_connections() {
 }
 
 #[test]
+fn monitors_see_no_secrets_and_end_with_their_rights() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        let mut monitor = RespTestClient::connect_and_log_in(&port, "admin").await;
+        monitor.send("MONITOR\r\n").await;
+        monitor.expect_bytes(b"+OK\r\n").await;
+        let commands = "GET secret\r\nAUTH a secret\r\nHELLO 2 AUTH a secret";
+        RespTestClient::connect(&port).run_and_quit(commands).await;
+        admin.run_inline("ACL SETUSER ada >secret\r\nACL SETUSR ada >secret\r\nsecret").await;
+        let seen = monitor.read_until("\"end\"").await;
+        assert!(seen.contains(r#""AUTH" "(redacted)" "(redacted)""#) && !seen.contains("secret"), "{seen}");
+        admin.run_inline("ACL DELUSER admin\r\nGET hidden").await;
+        assert_eq!(monitor.read_to_end().await, "");
+    });
+}
+
+#[test]
+fn users_cannot_redirect_sentinel_clients() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        assert_eq!(admin.run_inline("ACL SETUSER ada on >pw ~* &* +@all").await, "+OK");
+        let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
+        assert!(ada.run_inline("PUBLISH a 1\r\nPUBLISH +switch-master x").await.starts_with(":0 -NOPERM"));
+        assert!(ada.run_inline("EVAL \"redis.call('PUBLISH', '+switch-master', 'x')\" 0").await.starts_with("-NOPERM"));
+        assert!(ada.run_and_quit("SUBSCRIBE +switch-master").await.starts_with("*3"));
+    });
+}
+
+#[test]
 fn a_subscription_ends_when_its_user_loses_the_command() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, "admin").await;

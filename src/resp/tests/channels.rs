@@ -4,7 +4,7 @@ use super::*;
 
 impl RespTestClient {
     /// Returns the received text, once it ends with `last`.
-    async fn read_until(&mut self, last: &str) -> String {
+    pub(super) async fn read_until(&mut self, last: &str) -> String {
         let mut heard = Vec::new();
         while !heard.ends_with(format!("{last}\r\n").as_bytes()) {
             let read = self.stream.read_buf(&mut heard).await.expect("it answers");

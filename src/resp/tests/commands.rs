@@ -7,15 +7,30 @@ fn command_info_reports_key_positions() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
         let mut ask = async |args: &str| client.run_inline(&format!("COMMAND {args}")).await;
-        let get = "*6 $3 get :2 *1 +readonly :1 :1 :1";
-        let mset = "*6 $4 mset :-3 *1 +write :1 :-1 :2";
-        let ping = "*6 $4 ping :-1 *0 :0 :0 :0";
-        assert_eq!(ask("INFO get MSET nosuch Ping").await, format!("*4 {get} {mset} $-1 {ping}"));
-        let blpop = "*6 $5 blpop :-3 *2 +write +blocking :1 :-2 :1";
-        let blmpop = "*6 $6 blmpop :-5 *3 +write +blocking +movablekeys :0 :0 :0";
-        assert_eq!(ask("INFO blpop blmpop").await, format!("*2 {blpop} {blmpop}"));
+        let get = "*10 $3 get :2 *1 +readonly :1 :1 :1 *2 +@read +@string *0 *1 *6 $5 flags *2 +RO +access \
+                   $12 begin_search *4 $4 type $5 index $4 spec *2 $5 index :1 \
+                   $9 find_keys *4 $4 type $5 range $4 spec *6 $7 lastkey :0 $7 keystep :1 $5 limit :0 *0";
+        let echo = "*10 $4 echo :2 *0 :0 :0 :0 *1 +@connection *0 *0 *0";
+        assert_eq!(ask("INFO get nosuch Echo").await, format!("*3 {get} $-1 {echo}"));
+        for (name, part) in [
+            ("mset", "*10 $4 mset :-3 *1 +write :1 :-1 :2 "),
+            ("mset", " lastkey :-1 $7 keystep :2 "),
+            ("blpop", "*10 $5 blpop :-3 *2 +write +blocking :1 :-2 :1 "),
+            ("blmpop", "*10 $6 blmpop :-5 *3 +write +blocking +movablekeys :0 :0 :0 "),
+            ("blmpop", " index :2 $9 find_keys *4 $4 type $6 keynum "),
+            ("msetex", " firstkey :1 $7 keystep :2 "),
+            ("xread", " keyword $7 STREAMS "),
+            ("publish", "*10 $7 publish :3 *1 +pubsub :0 :0 :0 "),
+            ("object", " object|encoding :3 *1 +readonly :2 :2 :1 "),
+            ("config|set", "*1 *10 $10 config|set :-4 *1 +admin "),
+        ] {
+            let entry = ask(&format!("INFO {name}")).await;
+            assert!(entry.contains(part), "{entry}");
+        }
         assert_eq!(ask("GETKEYS BLPOP a b 0").await, "*2 $1 a $1 b");
-        assert_eq!(ask("INFO publish").await, "*1 *6 $7 publish :3 *1 +pubsub :0 :0 :0");
+        assert_eq!(ask("GETKEYSANDFLAGS GET a").await, "*1 *2 $1 a *2 +RO +access");
+        assert_eq!(ask("LIST FILTERBY PATTERN GETD*").await, "*1 $6 getdel");
+        assert!(ask("LIST FILTERBY ACLCAT hyperloglog").await.starts_with("*3 "));
         assert_eq!(ask("GETKEYS MSET a 1 b 2").await, "*2 $1 a $1 b");
         assert_eq!(ask("GETKEYS PING").await, "-ERR Invalid command specified");
         assert_eq!(ask("NOSUCH").await, "-ERR unknown subcommand 'NOSUCH'. Try COMMAND HELP.");

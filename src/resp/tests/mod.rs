@@ -30,6 +30,8 @@ mod channels;
 mod commands;
 mod many_clients;
 mod memory;
+mod monitor;
+mod nodes;
 mod pipelines;
 mod pops;
 mod recent;
@@ -84,6 +86,10 @@ fn with_port_and_memory(shards: u32, memory: &ClientMemoryPools, test: impl Asyn
 }
 
 async fn start_node(token: ClusterToken) -> Node {
+    start_node_on(token, &SimNetwork::new(7), "m1").await
+}
+
+async fn start_node_on(token: ClusterToken, network: &SimNetwork, host: &str) -> Node {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(7));
     // As the server does: not on the thread that serves.
     let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
@@ -92,14 +98,14 @@ async fn start_node(token: ClusterToken) -> Node {
         threads: RuntimeHandlePool::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk: Arc::clone(&disk),
-        net: Arc::new(SimNetwork::new(7).host_network("m1")),
+        net: Arc::new(network.host_network(host)),
         snapshots: Arc::new(plain.expect("there is room")),
     };
     let config = NodeConfig {
         data: PathBuf::from("/data"),
-        peer_listen: PeerAddress("m1:7401".into()),
-        peer_advertise: PeerAddress("m1:7401".into()),
-        http_advertise: "http://m1:7301".into(),
+        peer_listen: PeerAddress(format!("{host}:7401")),
+        peer_advertise: PeerAddress(format!("{host}:7401")),
+        http_advertise: format!("http://{host}:7301"),
         seeds: Vec::new(),
         zone: None,
         token,
@@ -485,6 +491,7 @@ fn info_has_the_fields_that_exporters_read() {
             assert!(info.contains(&format!(" {line} ")), "{line} in {info}");
         }
         assert!(info.contains(" cmdstat_get:calls=2,usec="), "{info}");
+        assert_eq!(info.matches(" keyspace_hits:").count(), 1, "exporters refuse a field that comes twice");
         let one = client.run_inline("INFO keyspace").await;
         assert!(one.ends_with("# Keyspace db0:keys=2,expires=1,avg_ttl=0"), "{one}");
     });

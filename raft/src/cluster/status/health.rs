@@ -89,6 +89,7 @@ impl StatusMonitor {
             is_memory_full: self.is_memory_full(),
             import_evicted_keys: self.evicted_by_imports(),
             ports: self.ports.get().copied(),
+            redis_address: self.redis_address.get().cloned(),
         }
     }
 

@@ -34,15 +34,16 @@ pub(crate) struct StatusMonitor {
     pub(crate) ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
     leaders: Arc<LeaderBalancer>,
-    peer_reports: PeerReports,
+    pub(crate) peer_reports: PeerReports,
     pub(crate) ports: OnceLock<ClientPorts>,
+    pub(crate) redis_address: OnceLock<String>,
     imports: Mutex<ImportEvictionTracker>,
 }
 
 impl StatusMonitor {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
-        let (peer_reports, ports, imports) = Default::default();
-        Self { ctx, replicas, leaders, peer_reports, ports, imports }
+        let (peer_reports, ports, redis_address, imports) = Default::default();
+        Self { ctx, replicas, leaders, peer_reports, ports, redis_address, imports }
     }
 
     pub(crate) fn why_not_ready(&self) -> Option<String> {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
@@ -11,12 +12,15 @@ use tokio::time::Instant;
 
 use super::StatusMonitor;
 use crate::cluster::placement::policy::NodeHealthAndShardSizes;
-use crate::node::api::{NodeReachability, NodeReport, ShardReport};
-use crate::node::{BUILD_VERSION, elapsed_ms};
+use crate::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
+use crate::node::{BUILD_VERSION, elapsed_ms, is_age_within};
 use crate::replica::Shard;
 use crate::transport::exchange::{NodeHealthReport, PeerStatusMessage, ReplicaReport};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::ConnectionRefusal;
+
+/// The silence after which clients are no longer sent to a peer: it has missed two exchanges.
+const UP_SILENCE_MAX: Duration = Duration::from_millis(2_500);
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
@@ -50,6 +54,14 @@ impl PeerReports {
         let latest = self.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
         fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect()
+    }
+
+    /// Returns the peer that has most recently reported leading a group.
+    pub(crate) fn latest_leader(&self, group: GroupId) -> Option<NodeId> {
+        let latest = self.lock();
+        let leads =
+            |report: &ReceivedPeerReport| report.replicas.iter().any(|it| it.group == group && it.is_confirmed_leader);
+        latest.iter().filter(|(_, it)| leads(it)).max_by_key(|(_, it)| it.received_at).map(|(node, _)| *node)
     }
 
     #[cfg(test)]
@@ -105,6 +117,22 @@ impl StatusMonitor {
             Some(report) if report.received_at.elapsed() <= age_max => report.health.as_ref()?.unready.clone(),
             Some(_) | None => Some("it has not reported its state yet".into()),
         }
+    }
+
+    /// Returns the nodes of the map, by id, each with the Redis address that it last reported.
+    pub(crate) fn redis_nodes(&self) -> Vec<RedisNode> {
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let of = |&node: &NodeId| {
+            if node == me {
+                let (address, is_up) = (self.redis_address.get().cloned(), !self.ctx.tasks.is_stopping());
+                return RedisNode { node, is_local: true, address, is_up };
+            }
+            let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected);
+            let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), UP_SILENCE_MAX);
+            let address = self.peer_reports.lock().get(&node).and_then(|it| it.health.as_ref()?.redis_address.clone());
+            RedisNode { node, is_local: false, address, is_up }
+        };
+        table.cluster_map().nodes().keys().map(of).collect()
     }
 
     pub(crate) fn node_reports(&self) -> Vec<NodeReport> {

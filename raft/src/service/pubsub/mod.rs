@@ -27,6 +27,7 @@ use self::registry::SubscriptionRegistry;
 use self::relay::PubSubRelay;
 use super::Node;
 use super::watch::ChangeFeed;
+use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
 use crate::transport::peer::PeerHandle;
@@ -39,6 +40,7 @@ mod survey;
 pub use registry::{
     MessageWithMatchedPattern, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError,
 };
+pub use relay::PendingSubscriberCount;
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
 pub(crate) struct PubSubBroker {
@@ -91,9 +93,30 @@ impl Node {
         channel: &[u8],
         payload: &[u8],
     ) -> Result<usize, ChannelNameTooLong> {
-        assert!(to != SubscriptionKind::Pattern, "a message has one channel");
         ChannelNameTooLong::check(channel)?;
-        Ok(self.inner.channels.publish(to, channel, payload).await)
+        Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
+    }
+
+    /// Sends a message likewise, and has the other nodes count their subscribers too, unless clients ask each node
+    /// themselves. The next message need not wait for that count.
+    pub async fn publish_and_count(
+        &self,
+        to: SubscriptionKind,
+        channel: &[u8],
+        payload: &[u8],
+    ) -> Result<PendingSubscriberCount, ChannelNameTooLong> {
+        ChannelNameTooLong::check(channel)?;
+        Ok(self.inner.channels.publish(to, channel, payload, self.forwarding != ForwardingMode::Redirect).await)
+    }
+
+    /// Sends a message to a channel's subscribers at this node only.
+    pub fn publish_locally(&self, channel: &[u8], payload: &[u8]) {
+        self.inner.channels.deliver_locally(SubscriptionKind::Channel, channel, payload);
+    }
+
+    /// Whether a client of this node subscribes to a channel by its name.
+    pub fn has_local_subscriber(&self, channel: &[u8]) -> bool {
+        0 < self.inner.channels.registry.subscriber_count(SubscriptionKind::Channel, channel)
     }
 }
 
@@ -108,7 +131,14 @@ impl PubSubBroker {
         join(relay::run_relay(self), notifications::run_keyspace_notifier(self)).await;
     }
 
-    async fn publish(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) -> usize {
+    async fn publish(
+        &self,
+        to: SubscriptionKind,
+        channel: &[u8],
+        payload: &[u8],
+        counts_peers: bool,
+    ) -> PendingSubscriberCount {
+        assert!(to != SubscriptionKind::Pattern, "a message has one channel");
         let Self { registry, relay, .. } = self;
         let mut peers = self.ctx.transport().peers();
         peers.retain(|peer| peer.is_connected());
@@ -117,24 +147,27 @@ impl PubSubBroker {
         }
         let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
         let recipients = registry.recipients(to, channel);
+        let mut count = PendingSubscriberCount::new(recipients.len());
         if recipients.is_empty() && peers.is_empty() {
-            return 0;
+            return count;
         }
         let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
-        relay.push(&message, peers.iter().map(|peer| peer.node_id()));
-        registry.deliver(&message, recipients)
+        relay.push(&message, peers.iter().map(|peer| peer.node_id()), counts_peers.then_some(&mut count));
+        registry.deliver(&message, recipients);
+        count
     }
 
-    /// Delivers a relayed message or a notification to local subscribers.
-    fn deliver_locally(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) {
+    /// Delivers a relayed message or a notification to local subscribers, and returns their number.
+    fn deliver_locally(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) -> usize {
         let registry = &self.registry;
         let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
         let recipients = registry.recipients(to, channel);
-        if !recipients.is_empty() {
-            // A copy: the frame that it came in has others, too.
-            let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
-            registry.deliver(&message, recipients);
+        if recipients.is_empty() {
+            return 0;
         }
+        // A copy: the frame that it came in has others, too.
+        let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
+        registry.deliver(&message, recipients)
     }
 }
 

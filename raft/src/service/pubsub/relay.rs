@@ -3,11 +3,13 @@
 //! Each node gets a frame at a time, with all that was published meanwhile:
 //!
 //! ```text
-//!   1 | (to u8, channel u16 + bytes, payload u32 + bytes) ...
+//!   frame    1 | (to u8, channel u16 + bytes, payload u32 + bytes) ...
+//!   answer   subscribers u32 ...
 //! ```
 //!
 //! So they take little of a connection that has entries and heartbeats to bring, and keep their order. A frame that is
-//! not answered may have arrived or not, and is not sent again.
+//! not answered may have arrived or not, and is not sent again. Release 0.2 answers with no counts, and ignores those
+//! that it gets.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +20,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{GroupId, NodeId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind, supports_pubsub};
@@ -30,6 +32,36 @@ const VERSION: u8 = 1;
 const FRAME_BYTES: usize = 256 << 10;
 /// How long publishers wait for a node that takes nothing, before it loses messages.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long publishers wait for a node's count. Once its answer is this late, they do not wait for it at all.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Takes a node's count of a message's subscribers, if the publisher wants it.
+type CountSender = Option<oneshot::Sender<u32>>;
+
+/// The subscribers that a message has reached here, and the counts that other nodes still owe.
+#[derive(Debug)]
+pub struct PendingSubscriberCount {
+    pub(super) local: usize,
+    remote: Vec<oneshot::Receiver<u32>>,
+    deadline: Instant,
+}
+
+impl PendingSubscriberCount {
+    pub(super) fn new(local: usize) -> Self {
+        Self { local, remote: Vec::new(), deadline: Instant::now() + COUNT_TIMEOUT }
+    }
+
+    /// Returns the sum, without the nodes that are late or lost.
+    pub async fn total(self) -> usize {
+        let mut total = self.local;
+        for count in self.remote {
+            if let Ok(Ok(count)) = timeout_at(self.deadline, count).await {
+                total += count as usize;
+            }
+        }
+        total
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct PubSubRelay {
@@ -42,9 +74,12 @@ pub(super) struct PubSubRelay {
 
 #[derive(Debug, Default)]
 struct PubSubPeerSendQueue {
-    messages: VecDeque<Arc<PubSubMessage>>,
+    messages: VecDeque<(Arc<PubSubMessage>, CountSender)>,
     bytes: usize,
-    is_sending: bool,
+    /// When the frame on its way was sent, if there is one.
+    sent_at: Option<Instant>,
+    /// One for each message of that frame.
+    counts: Vec<CountSender>,
     /// Whether publishers have stopped waiting for it, so that it loses messages.
     is_stuck: bool,
 }
@@ -88,13 +123,24 @@ impl PubSubRelay {
         }
     }
 
-    pub(super) fn push(&self, message: &Arc<PubSubMessage>, nodes: impl Iterator<Item = NodeId>) {
+    pub(super) fn push(
+        &self,
+        message: &Arc<PubSubMessage>,
+        nodes: impl Iterator<Item = NodeId>,
+        mut count: Option<&mut PendingSubscriberCount>,
+    ) {
         let mut queues = self.lock_queues();
         for node in nodes {
             let queue = queues.entry(node).or_default();
             if !queue.is_stuck {
                 queue.bytes += message.accounted_bytes();
-                queue.messages.push_back(Arc::clone(message));
+                let is_late = queue.sent_at.is_some_and(|at| COUNT_TIMEOUT <= at.elapsed());
+                let sender = count.as_mut().filter(|_| !is_late).map(|count| {
+                    let (sender, receiver) = oneshot::channel();
+                    count.remote.push(receiver);
+                    sender
+                });
+                queue.messages.push_back((Arc::clone(message), sender));
             }
         }
         drop(queues);
@@ -105,30 +151,39 @@ impl PubSubRelay {
     fn next_frames(&self) -> Vec<(NodeId, Bytes)> {
         let mut frames = Vec::new();
         for (node, queue) in self.lock_queues().iter_mut() {
-            if queue.is_sending || queue.messages.is_empty() {
+            if queue.sent_at.is_some() || queue.messages.is_empty() {
                 continue;
             }
             let mut body = BytesMut::new();
             VERSION.put(&mut body);
             while body.len() < FRAME_BYTES
-                && let Some(message) = queue.messages.pop_front()
+                && let Some((message, count)) = queue.messages.pop_front()
             {
                 queue.bytes -= message.accounted_bytes();
                 encode_message(&mut body, &message);
+                queue.counts.push(count);
             }
-            queue.is_sending = true;
+            queue.sent_at = Some(Instant::now());
             frames.push((*node, body.freeze()));
         }
         frames
     }
 
-    /// Records a frame's outcome. If it was lost the connection is down, so the queue is dropped.
-    fn record_frame_send_result(&self, node: NodeId, has_arrived: bool) {
+    /// Records a frame's answer. If it was lost the connection is down, so the queue is dropped.
+    fn record_frame_send_result(&self, node: NodeId, answer: Option<Bytes>) {
         let mut queues = self.lock_queues();
         if let Some(queue) = queues.get_mut(&node) {
-            (queue.is_sending, queue.is_stuck) = (false, false);
-            if !has_arrived {
-                *queue = PubSubPeerSendQueue::default();
+            (queue.sent_at, queue.is_stuck) = (None, false);
+            match answer {
+                Some(mut answer) => {
+                    for sender in queue.counts.drain(..) {
+                        if let (Some(sender), Ok(count)) = (sender, answer.read::<u32>()) {
+                            // The publisher may have stopped waiting.
+                            sender.send(count).ok();
+                        }
+                    }
+                }
+                None => *queue = PubSubPeerSendQueue::default(),
             }
             if queue.messages.is_empty() {
                 queues.remove(&node);
@@ -147,16 +202,16 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
         for (node, body) in relay.next_frames() {
             let asked = channels.send_relay_frame(node, body);
             under_way.push(async move {
-                let has_arrived = match asked {
-                    Some(waiting) => waiting.await.is_ok(),
-                    None => false,
+                let answer = match asked {
+                    Some(waiting) => waiting.await.ok(),
+                    None => None,
                 };
-                (node, has_arrived)
+                (node, answer)
             });
         }
         tokio::select! {
             biased;
-            Some((node, has_arrived)) = under_way.next() => relay.record_frame_send_result(node, has_arrived),
+            Some((node, answer)) = under_way.next() => relay.record_frame_send_result(node, answer),
             () = relay.filled.notified() => {}
         }
     }
@@ -170,11 +225,12 @@ impl PubSubBroker {
 
     pub(crate) fn deliver_relayed_messages(&self, mut body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         body.expect_version(VERSION, "published messages")?;
+        let mut counts = BytesMut::new();
         while !body.is_empty() {
             let (to, channel, payload) = decode_message(&mut body)?;
-            self.deliver_locally(to, &channel, &payload);
+            u32::try_from(self.deliver_locally(to, &channel, &payload)).unwrap_or(u32::MAX).put(&mut counts);
         }
-        Ok(Bytes::new())
+        Ok(counts.freeze())
     }
 }
 

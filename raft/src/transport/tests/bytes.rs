@@ -249,9 +249,10 @@ fn health_is_appended_to_an_exchange_in_the_next_format_version() {
         is_memory_full: true,
         import_evicted_keys: 3,
         ports: Some(ClientPorts { http: 4, redis_cluster: Some(5) }),
+        redis_address: Some("b".to_owned()),
     };
     let exchange = PeerStatusMessage { health: Some(health), ..PeerStatusMessage::default() };
-    let health = "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005";
+    let health = "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005 01000162";
     let expected = ["04", &to_hex(&PeerStatusMessage::default().encode()[1..]), &health.replace(' ', "")];
     assert_eq!(to_hex(&exchange.encode()), expected.concat());
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);

@@ -1,0 +1,40 @@
+//! `PUBLISH`. Its reply takes a round trip to the other nodes, so the messages of a pipeline or transaction are all
+//! sent before the first reply is awaited.
+
+use bytes::Bytes;
+use steadfast_raft::service::pubsub::{PendingSubscriberCount, SubscriptionKind};
+use steadfast_state::entry::call::RedisReply;
+use steadfast_state::failure::Failure;
+
+use super::command::{ConnectionCommandTable, is_keyword};
+use super::reply::count_reply;
+use super::session::RedisSession;
+
+/// A message that was sent, or why it was not.
+#[derive(Debug)]
+pub(super) struct PendingPublish(Result<PendingSubscriberCount, Failure>);
+
+/// Whether these words are a complete `PUBLISH` or `SPUBLISH`.
+pub(super) fn is_publish(args: &[Bytes]) -> bool {
+    matches!(args, [name, _, _] if is_keyword(name, "PUBLISH") || is_keyword(name, "SPUBLISH"))
+}
+
+impl PendingPublish {
+    /// Sends the message of words that pass [`is_publish`], if the client may.
+    pub(super) async fn send(table: ConnectionCommandTable, session: &RedisSession, args: &[Bytes]) -> Self {
+        if let Err(why) = table.check_acl_for_command(session, args) {
+            return Self(Err(why));
+        }
+        let to =
+            if is_keyword(&args[0], "PUBLISH") { SubscriptionKind::Channel } else { SubscriptionKind::ShardChannel };
+        let sent = session.port.node.publish_and_count(to, &args[1], &args[2]).await;
+        Self(sent.map_err(|error| error.to_string().into()))
+    }
+
+    pub(super) async fn reply(self) -> RedisReply {
+        match self.0 {
+            Ok(count) => count_reply(count.total().await),
+            Err(why) => why.into(),
+        }
+    }
+}
