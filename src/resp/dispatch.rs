@@ -31,7 +31,7 @@ use super::reply::is_definitely_not_applied;
 use super::session::RedisSession;
 use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::tracking::connection::push_while;
-use super::transaction::{deep_copy_args, is_fcall};
+use super::transaction::{concerns_all_keys, deep_copy_args, is_fcall};
 use super::wire::BufferedRedisConnection;
 use crate::access::audit::AuditActor;
 
@@ -415,6 +415,12 @@ impl RedisSession {
             if is_long && command.has_flag(ConnectionCommandFlag::Publishes) {
                 // It would fail only after the other commands have run.
                 return Err("the channel's name is too long".into());
+            }
+            if command.accepts_arg_count(args) && concerns_all_keys(args) {
+                match self.port.node.keyspace_call(self.db_for_next_command(), deep_copy_args(args)) {
+                    Err(_) if command.has_flag(ConnectionCommandFlag::DeferredInMulti) => return Ok(None),
+                    call => return call.map(Some),
+                }
             }
             if command.has_flag(ConnectionCommandFlag::DeferredInMulti) && command.accepts_arg_count(args) {
                 return Ok(None);

@@ -9,6 +9,7 @@ use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::CROSSSLOT;
 use steadfast_state::commands::args::parse_db;
+use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
@@ -62,6 +63,10 @@ struct MultiQueue {
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
     deferred: CommandsDeferredAfterExec,
+    /// The words of each `INFO` among `calls`, with its index there: the node adds the sections that are not about keys.
+    reports: Vec<(usize, Vec<Bytes>)>,
+    /// Its widest flush, for the audit log.
+    flush: Option<KeyspaceCommand>,
     /// What its last `SELECT` chose. The connection follows only when that runs, among the deferred commands.
     db: Option<Database>,
     /// Their bytes in a log entry.
@@ -91,6 +96,16 @@ impl MultiState {
 
     pub(super) fn selected_db(&self) -> Option<Database> {
         self.queue.as_ref()?.db
+    }
+
+    /// Returns the name of the flush that `EXEC` would run, if any.
+    pub(super) fn queued_flush(&self) -> Option<&'static str> {
+        self.queue.as_ref()?.flush.map(KeyspaceCommand::name)
+    }
+
+    /// Takes the queued `INFO` commands that run as calls, with the indexes of those.
+    pub(super) fn take_reports(&mut self) -> Vec<(usize, Vec<Bytes>)> {
+        self.queue.as_mut().map(|queue| std::mem::take(&mut queue.reports)).unwrap_or_default()
     }
 
     pub(super) fn is_watching(&self) -> bool {
@@ -220,6 +235,15 @@ impl MultiState {
         {
             queue.db = parse_db(db).ok().or(queue.db);
         }
+        match KeyspaceCommand::by_name(&args[0]).filter(|_| call.is_some()) {
+            Some(KeyspaceCommand::Info) => {
+                queue.reports.push((queue.calls.len(), deep_copy_args(args)));
+                queue.memory_bytes += args_memory_bytes(args);
+            }
+            flush @ Some(KeyspaceCommand::FlushAll) => queue.flush = flush,
+            flush @ Some(KeyspaceCommand::FlushDb) => queue.flush = queue.flush.or(flush),
+            Some(_) | None => {}
+        }
         match call {
             Some(call) => queue.calls.push(call),
             None => queue.deferred.push((place, deep_copy_args(args))),
@@ -293,6 +317,12 @@ fn reparse_queued_fcalls(
 /// Copies words that are kept: slices would pin whole read buffers.
 pub(super) fn deep_copy_args(args: &[Bytes]) -> Vec<Bytes> {
     args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
+}
+
+/// Whether a connection command reads or deletes all keys, so that its place in a transaction matters.
+pub(super) fn concerns_all_keys(args: &[Bytes]) -> bool {
+    let command = KeyspaceCommand::by_name(&args[0]);
+    command.is_some_and(|it| it != KeyspaceCommand::Info || is_info_section_asked(&args[1..], "keyspace"))
 }
 
 pub(super) fn is_fcall(name: &[u8]) -> bool {

@@ -61,6 +61,8 @@ const NATIVE_FRAMES_MAX: usize = 8;
 const INSTRUCTIONS_PER_CHECK: u32 = 200;
 /// Longest line that a script writes into the log, as in Redis.
 const LOGGED_BYTES_MAX: usize = 1_024;
+/// What an argument takes in Lua besides its bytes.
+const LUA_ARG_BYTES: usize = 48;
 /// Compiled scripts cached per interpreter.
 const COMPILED_SCRIPTS_MAX: usize = 500;
 
@@ -285,6 +287,10 @@ impl LuaInterpreter {
 
     fn call_script(&mut self, script: &ScriptInvocation<'_>) -> Result<RedisReply, Failure> {
         let chunk = self.get_or_compile(script.text)?.chunk.clone();
+        // The arguments do not count, nor does one copy of them: they may be as large as the limit.
+        let input_bytes: usize = script.keys.iter().chain(script.args).map(|arg| LUA_ARG_BYTES + arg.len()).sum();
+        let limited = self.lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX + 2 * input_bytes);
+        limited.map_err(|error| error.to_string())?;
         // One at a time: mlua can hold only a few thousand references at once.
         let list = |words: &[Bytes]| {
             let list = self.lua.create_table_with_capacity(words.len(), 0)?;
@@ -434,7 +440,7 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
     let asked = Rc::clone(running);
     let allows = move |_: &Lua, args: MultiValue| {
         let args: Vec<_> = args.iter().filter_map(value::to_command_arg).collect();
-        Ok(asked.stage.borrow().is_permitted(&args))
+        asked.stage.borrow().is_permitted(&args).map_err(Error::external)
     };
     redis.set("acl_check_cmd", lua.create_function(allows)?)?;
     redis.set("log", lua.create_function(|_, args: MultiValue| redis_log(&args))?)?;

@@ -15,7 +15,7 @@ use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::Keyspace;
 
 /// Collects what the code after it registers.
-const REGISTER_PRELUDE: &str = "local _registered = {} \
+const REGISTER_PRELUDE: &str = "local _registered = {} rawset(_G, 'server', redis) \
     rawset(redis, 'register_function', function(it, callback) \
         if type(it) ~= 'table' then it = { function_name = it, callback = callback } end \
         if type(it.callback) ~= 'function' then error('redis.register_function wants a callback', 2) end \
@@ -38,6 +38,7 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
         [engine, ..] if engine.starts_with("#!") => Err("Engine not found"),
         _ => Err("Missing library metadata"),
     }?;
+    let name = ['"', '\''].into_iter().find_map(|quote| name.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(name);
     check_name("Library", name)?;
     super::check_syntax(body)?;
     let text = &wrap_library_code(code, LIST_FUNCTIONS);
@@ -76,7 +77,8 @@ pub fn build_call_script(library: &FunctionLibrary, function: &LibraryFunction) 
 }
 
 fn wrap_library_code(code: &[u8], then: &str) -> Bytes {
-    [REGISTER_PRELUDE.as_bytes(), split_first_line(code).1, b"\nend)() ", then.as_bytes()].concat().into()
+    let end = b"\nend)() rawset(redis, 'register_function', nil) ";
+    [REGISTER_PRELUDE.as_bytes(), split_first_line(code).1, end, then.as_bytes()].concat().into()
 }
 
 /// Returns the first line, and the rest from its line break on.

@@ -84,26 +84,31 @@ fn encode_value(running: &ScriptRunState, value: &Value, out: &mut Vec<u8>, dept
             out.extend(&*text);
         }
         Value::Table(table) if depth < DEPTH_MAX => {
-            let pairs = table.pairs::<Value, Value>().collect::<mlua::Result<Vec<_>>>()?;
+            // One pair at a time: mlua can hold only a few thousand references at once.
+            let (mut len, mut last_place) = (0, 0);
+            for pair in table.pairs::<Value, Value>() {
+                len += 1;
+                last_place = last_place.max(pair?.0.as_usize().filter(|place| 0 < *place).unwrap_or(usize::MAX));
+            }
             // An array has exactly the indexes from 1 to its length.
-            let is_place = |name: &Value| name.as_usize().is_some_and(|it| (1..=pairs.len()).contains(&it));
-            if pairs.iter().all(|(name, _)| is_place(name)) {
-                match short(pairs.len(), 0x90, 16) {
+            if last_place == len {
+                match short(len, 0x90, 16) {
                     Some(mark) => out.push(mark),
-                    None => put_marker_and_len(pairs.len() as u64, &[(0xdc, 2), (0xdd, 4)], out),
+                    None => put_marker_and_len(len as u64, &[(0xdc, 2), (0xdd, 4)], out),
                 }
-                for place in 1..=pairs.len() {
+                for place in 1..=len {
                     encode_value(running, &table.raw_get(place)?, out, depth + 1)?;
                 }
                 return Ok(());
             }
-            match short(pairs.len(), 0x80, 16) {
+            match short(len, 0x80, 16) {
                 Some(mark) => out.push(mark),
-                None => put_marker_and_len(pairs.len() as u64, &[(0xde, 2), (0xdf, 4)], out),
+                None => put_marker_and_len(len as u64, &[(0xde, 2), (0xdf, 4)], out),
             }
-            for (name, value) in &pairs {
-                encode_value(running, name, out, depth + 1)?;
-                encode_value(running, value, out, depth + 1)?;
+            for pair in table.pairs::<Value, Value>() {
+                let (name, value) = pair?;
+                encode_value(running, &name, out, depth + 1)?;
+                encode_value(running, &value, out, depth + 1)?;
             }
         }
         _ => out.push(0xc0),

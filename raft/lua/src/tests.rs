@@ -318,6 +318,10 @@ fn cmsgpack_matches_redis() {
         "return cmsgpack.pack(1.1, 'a', {[1] = 1, [3] = 3})",
         r"\xcb?\xf1\x99\x99\x99\x99\x99\x9a\xa1a\x82\x01\x01\x03\x03",
     );
+    assert_eval(
+        "local t = {} for i = 1, 9000 do t['k' .. i] = i end return cmsgpack.unpack(cmsgpack.pack(t)).k9000",
+        "Integer(9000)",
+    );
     assert_eval("return cmsgpack.unpack('\\193')", "ERR user_script:1: Bad data format in input.");
     assert_eval("return cmsgpack.unpack('\\146\\1')", "ERR user_script:1: Missing bytes in input.");
     assert_eval("return {cmsgpack.unpack_limit('\\1\\2\\3', 2, 0)}", "List([Integer(2), Integer(1), Integer(2)])");

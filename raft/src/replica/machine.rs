@@ -12,6 +12,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision};
+use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
@@ -43,6 +44,8 @@ pub(crate) struct SharedReplicaState {
     bytes: AtomicU64,
     /// The node's total memory usage.
     pub(super) capacity: NodeMemoryCapacity,
+    /// For `SCAN` in scripts.
+    pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
     outcomes: Mutex<WriteOutcomes>,
     evicted: AtomicU64,
@@ -95,6 +98,7 @@ impl SharedReplicaState {
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
             capacity,
+            cursors: Arc::default(),
             recency: Mutex::default(),
             outcomes: Mutex::new(outcomes),
             evicted: AtomicU64::new(0),

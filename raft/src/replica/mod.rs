@@ -59,6 +59,7 @@ mod tests;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, ReplicaId};
+use steadfast_state::commands::key::cursors::ShardScanCursors;
 
 use self::content::AppliedReplicaState;
 use self::counts::{ShardCounters, ShardHistograms, ShardStats};
@@ -134,6 +135,7 @@ pub(crate) struct ShardOpenParams {
     pub snapshot_queue: SnapshotQueue,
     /// The node's memory usage and limit.
     pub capacity: NodeMemoryCapacity,
+    pub cursors: ShardScanCursors,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
 }
@@ -203,7 +205,9 @@ impl Shard {
         let ShardOpenParams { group, me, timers, log, snapshots, content, network, time, .. } = parts;
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
-        let replica = Arc::new(SharedReplicaState::new(group, content, thread, parts.capacity, history));
+        let mut replica = SharedReplicaState::new(group, content, thread, parts.capacity, history);
+        replica.cursors = parts.cursors.into();
+        let replica = Arc::new(replica);
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
             snapshots: snapshots.clone(),

@@ -70,7 +70,7 @@ impl Node {
             let why = format!("the command has {bytes} bytes; one has at most {bytes_max}");
             return Err(Failure::limit_exceeded(why));
         }
-        let Some(first) = call.slot() else {
+        let Some(first) = call.slot().filter(|_| spec.keys != commands::KeySpec::NONE) else {
             return Err(format!("'{}' names no key", spec.name).into());
         };
         let is_apart = call.keys().skip(1).any(|key| Slot::for_key_bytes(key) != first);
@@ -83,6 +83,21 @@ impl Node {
             }
         }
         Ok(sort::to_sort_ro_unless_store(call))
+    }
+
+    /// Returns the call by which a transaction runs a command about all keys in its place among the others.
+    pub fn keyspace_call(&self, db: Database, words: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        let why = if !self.allows_cross_slot() {
+            "it concerns all keys, which takes a cluster with one shard and the port of --redis"
+        } else if self.cluster_release() == ReleaseVersion::V0_2 {
+            "that needs release 0.3 on all nodes"
+        } else {
+            let call = keyless_call(&commands::script::KEYSPACE, db, words);
+            return commands::validate_call(&call, ReleaseVersion::LATEST).map(|_| call);
+        };
+        let name = words[0].to_ascii_lowercase();
+        Err(format!("'{}' cannot be part of a transaction here: {why}; send it without MULTI", name.escape_ascii())
+            .into())
     }
 
     /// Whether one shard has all keys, so that any can change atomically. False for clients that

@@ -9,6 +9,7 @@ use steadfast_codec::types::GroupId;
 use tokio::time::Instant;
 
 use super::NodeInner;
+use super::cursors::handle_cursor_lookup;
 use crate::cluster::membership::upgrade::check_release;
 use crate::replica::{Shard, network};
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -105,7 +106,7 @@ impl NodeInner {
             PeerRequestKind::NotifyFlags => Box::pin(async move { self.channels.adopt_peer_notify_flags(body).await }),
             PeerRequestKind::Room => Box::pin(ready(self.replicas.handle_memory_budget(from, group, body))),
             PeerRequestKind::Script => Box::pin(ready(self.scripts.handle_peer_request(body))),
-            PeerRequestKind::Cursor => Box::pin(ready(self.cursors.handle_cursor_lookup(body))),
+            PeerRequestKind::Cursor => Box::pin(ready(handle_cursor_lookup(&self.replicas.cursors, body))),
             PeerRequestKind::View => Box::pin(async move { self.views.handle_view_request(group, body).await }),
             PeerRequestKind::Exchange | PeerRequestKind::Sightings => {
                 let text = format!("{kind:?} is not served here");

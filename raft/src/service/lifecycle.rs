@@ -10,7 +10,6 @@ use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cursors::ScanCursors;
 use super::pubsub::PubSubBroker;
 use super::scripts::ScriptCache;
 use super::views::CollectionViewStore;
@@ -187,7 +186,6 @@ impl NodeInner {
             membership,
             feed,
             scripts: ScriptCache::default(),
-            cursors: ScanCursors::default(),
             views: CollectionViewStore::new(ctx(), replicas()),
             writer: Mutex::default(),
         }

@@ -25,7 +25,6 @@ use std::sync::{Arc, Mutex};
 
 use steadfast_codec::types::ClusterId;
 
-use self::cursors::ScanCursors;
 use self::lifecycle::WalWriterHandle;
 use self::pubsub::PubSubBroker;
 use self::scripts::ScriptCache;
@@ -63,7 +62,6 @@ pub(crate) struct NodeInner {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) channels: PubSubBroker,
     pub(crate) scripts: ScriptCache,
-    pub(crate) cursors: ScanCursors,
     pub(crate) views: CollectionViewStore,
     pub(crate) writer: Mutex<Option<WalWriterHandle>>,
 }

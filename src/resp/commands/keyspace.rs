@@ -3,16 +3,15 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
-use steadfast_raft::node::api::ListedKey;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::cursors::ScanCursorError;
-use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
+use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
-use crate::resp::command::{ConnectionCommandContext, RespHandlerResult, is_keyword};
+use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
 use crate::resp::reply::{count_reply, request_error_reply, text_reply};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
@@ -35,10 +34,7 @@ pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerR
 
 /// Empties one database, or else all.
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let is_mode = |arg: &Bytes| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC");
-    if 1 < it.args.len() || !it.args.iter().all(is_mode) {
-        return Err(SYNTAX_ERROR);
-    }
+    check_flush_args(it.args)?;
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     // After any error, some keys may already be deleted.
     let why = match it.session.port.node.delete_prefix(db, &Bytes::new(), deadline).await {
@@ -50,36 +46,16 @@ pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>
 }
 
 pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (node, cursor, options) = (&it.session.login.node, &it.args[0], &it.args[1..]);
-    let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
-    let (options, rest) = options.as_chunks();
-    for [option, value] in options {
-        match option.to_ascii_uppercase().as_slice() {
-            b"MATCH" => pattern = value,
-            b"COUNT" => {
-                let number = usize::try_from(parse_integer(value).ok_or(NOT_AN_INTEGER)?);
-                count = number.ok().filter(|count| 0 < *count).ok_or(SYNTAX_ERROR)?;
-            }
-            b"TYPE" => kind = Some(value),
-            _ => return Err(SYNTAX_ERROR),
-        }
-    }
-    if !rest.is_empty() {
-        return Err(SYNTAX_ERROR);
-    }
+    let (node, scan) = (&it.session.login.node, KeyScanArgs::parse(it.args)?);
     // The pattern's literal prefix bounds the search.
-    let (keys, next) = match node.scan(it.session.db, args::parse_cursor(cursor)?, literal_prefix(pattern), count).await
-    {
+    let (keys, next) = match node.scan(it.session.db, scan.cursor, literal_prefix(scan.pattern), scan.count).await {
         Ok(page) => page,
         Err(ScanCursorError::ReadFailed(error)) => return Err(request_error_reply(&error)),
         Err(error @ ScanCursorError::BadCursor) => {
             return Err(format!("invalid cursor: {error}; begin with 0").into());
         }
     };
-    let is_wanted = |it: &ListedKey| {
-        kind.is_none_or(|kind| kind.eq_ignore_ascii_case(it.kind.name().as_bytes())) && glob_matches(pattern, &it.key)
-    };
-    let keys = keys.into_iter().filter(is_wanted).map(|listed| RedisReply::Bytes(listed.key));
+    let keys = keys.into_iter().filter(|it| scan.selects(&it.key, it.kind)).map(|listed| RedisReply::Bytes(listed.key));
     Ok(RedisReply::List(vec![text_reply(&next.to_string()), RedisReply::List(keys.collect())]))
 }
 

@@ -199,7 +199,7 @@ mod tests {
             [format!("`{name}`"), synopsis, summary.to_owned()]
         };
         // These are one shard's part of a request to the whole cluster.
-        let internal = ["DBSIZE", "DELPREFIX", "RANDOMKEY"];
+        let internal = ["DBSIZE", "DELPREFIX", "KEYSPACE", "RANDOMKEY"];
         let mut data: Vec<_> = OPERATIONS.iter().filter(|it| !internal.contains(&it.name)).collect();
         data.sort_by_key(|it| it.name);
         let data = data.iter().map(|it| row(it.name, it.synopsis, it.summary));

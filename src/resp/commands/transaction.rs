@@ -1,9 +1,13 @@
 //! `WATCH`, `UNWATCH` and `EXEC`.
 
-use steadfast_state::entry::call::RedisReply;
+use std::sync::Arc;
+
+use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
+use steadfast_state::failure::FailureKind;
 
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
 use crate::resp::publish::{PendingPublish, is_publish};
+use crate::resp::reply::report_reply;
 
 pub(super) async fn watch(
     ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
@@ -23,8 +27,21 @@ pub(super) fn unwatch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 pub(super) async fn handle_exec(
     ConnectionCommandContext { session, table, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
-    let executed = session.transaction.exec(&session.port, &session.login.node).await?;
-    let Some((mut outputs, deferred)) = executed else { return Ok(RedisReply::NilList) };
+    let (audit, actor) = (Arc::clone(&session.port.authenticator.audit), session.login.actor.clone());
+    let mut flush = session.transaction.queued_flush().map(|name| audit.begin_change(&actor, name.to_owned()));
+    let reports = session.transaction.take_reports();
+    let executed = session.transaction.exec(&session.port, &session.login.node).await;
+    if let Some(flush) = &mut flush {
+        flush.outcome = match &executed {
+            Ok(Some(_)) => "applied",
+            Err(why) if why.kind() == FailureKind::OutcomeUnknown => "unknown",
+            Ok(None) | Err(_) => "not_applied",
+        };
+    }
+    let Some((mut outputs, deferred)) = executed? else { return Ok(RedisReply::NilList) };
+    for (index, args) in reports {
+        outputs[index] = with_keyspace_section(table.run(session, &args).await, &outputs[index]);
+    }
     let mut published = Vec::new();
     for (position, args) in deferred {
         if is_publish(&args) {
@@ -43,4 +60,14 @@ pub(super) async fn handle_exec(
         outputs[position] = pending.reply().await;
     }
     Ok(RedisReply::List(outputs))
+}
+
+/// Replaces the last section of the node's `INFO`, about keys, by what the shard had at its place in a transaction.
+fn with_keyspace_section(of_node: RedisReply, of_shard: &RedisReply) -> RedisReply {
+    const HEADING: &str = "# Keyspace\r\n";
+    let (RedisReply::Verbatim(node), RedisReply::Bytes(shard)) = (&of_node, of_shard) else { return of_node };
+    let (node, shard) = (String::from_utf8_lossy(&node[VERBATIM_PREFIX_BYTES..]), String::from_utf8_lossy(shard));
+    let parts = node.split_once(HEADING).zip(shard.split_once(HEADING));
+    let ((before, _), (_, dbs)) = parts.expect("both were asked for it");
+    report_reply(&[before, HEADING, dbs].concat())
 }

@@ -105,6 +105,9 @@ fn scans_scripts_and_transactions_reveal_no_forbidden_key() {
         assert_eq!(admin.run_inline("ACL SETUSER writer %R~z:* +@read").await, "+OK");
         let mut writer = RespTestClient::connect_and_log_in(&port, "writer").await;
         assert_eq!(writer.run_inline("KEYS *").await, "*4 $5 app:1 $5 app:2 $5 app:l $3 z:1");
+        for command in ["MULTI\r\nKEYS *\r\nEXEC", "EVAL \"return redis.call('SCAN', 0)\" 0"] {
+            assert!(writer.run_inline(command).await.ends_with(" *4 $5 app:1 $5 app:2 $5 app:l $3 z:1"), "{command}");
+        }
         assert!(writer.run_inline("SCAN 0 COUNT 1").await.ends_with(" *1 $5 app:1"));
         for command in [
             "MGET app:1 a",
@@ -116,6 +119,11 @@ fn scans_scripts_and_transactions_reveal_no_forbidden_key() {
             "MULTI\r\nSET app:1 no\r\nGET a\r\nEXEC",
             "MULTI\r\nEVAL \"return redis.call('GET', 'a')\" 1 app:1\r\nEXEC",
             "PSUBSCRIBE ap*",
+            "EVAL \"return redis.call('KEYS', 'other:*')\" 0",
+            "EVAL \"return redis.call('RANDOMKEY')\" 0",
+            "EVAL \"return redis.call('DBSIZE')\" 0",
+            "EVAL \"return redis.call('FLUSHDB')\" 0",
+            "MULTI\r\nFLUSHALL\r\nEXEC",
         ] {
             let reply = writer.run_inline(command).await;
             assert!(reply.contains("-NOPERM") && !reply.contains("secret"), "{command}: {reply}");

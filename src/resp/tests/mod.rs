@@ -28,6 +28,7 @@ use crate::memory::ClientMemoryPools;
 mod access;
 mod channels;
 mod commands;
+mod keyspace;
 mod many_clients;
 mod memory;
 mod monitor;

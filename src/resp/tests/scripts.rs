@@ -66,6 +66,12 @@ fn functions_are_loaded_called_and_deleted() {
             (&load("redis.register_function('add', type)"), "-ERR Function add already exists"),
             (&load("redis.register_function([[a'b]], type)"), "-ERR Function names can only"),
             (&load("redis.call('GET', 'n')"), "-NOPERM"),
+            ("EVAL \"return redis.acl_check_cmd('nope')\" 0", "-ERR Invalid command passed"),
+            (
+                r##"FUNCTION LOAD "#!lua name='q'\nserver.register_function('q', function() redis.register_function('r', type) end)""##,
+                "$1 q",
+            ),
+            ("FCALL q 0", "attempt to call field 'register_function'"),
             ("FUNCTION DELETE counters\r\nFCALL add 1 n 1\r\nGET n", "+OK -ERR Function not found $1 7"),
         ] {
             let found = client.run_inline(command).await;

@@ -53,17 +53,6 @@ fn exceeding_a_limit_rolls_back_the_transaction() {
 }
 
 #[test]
-fn commands_not_allowed_in_multi_get_an_explanation() {
-    with_port(1, async |port| {
-        let mut client = RespTestClient::connect(&port);
-        for command in ["FLUSHDB", "FLUSHALL SYNC", "SCAN 0", "KEYS *", "RANDOMKEY"] {
-            let replies = client.run_inline(&format!("MULTI\r\n{command}\r\nEXEC")).await;
-            assert!(replies.contains("send it without MULTI -EXECABORT"), "{replies}");
-        }
-    });
-}
-
-#[test]
 fn fcall_in_a_transaction_uses_the_code_as_of_exec() {
     with_port(1, async |port| {
         let [mut client, mut other] = [RespTestClient::connect(&port), RespTestClient::connect(&port)];

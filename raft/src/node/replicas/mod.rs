@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
+use steadfast_state::commands::key::cursors::{ScanCursors, ShardScanCursors};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
@@ -86,6 +87,7 @@ pub(crate) struct LocalReplicas {
     /// A permit for each read that may run off the runtimes.
     long_reads: Arc<Semaphore>,
     capacity: NodeMemoryCapacity,
+    pub(crate) cursors: Arc<ScanCursors>,
     snapshot_queue: SnapshotQueue,
 }
 
@@ -98,6 +100,7 @@ impl LocalReplicas {
             clock_samples: Arc::default(),
             reads_wait: Arc::default(),
             pacer: ProposalPacer::default(),
+            cursors: Arc::default(),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max),
             snapshot_queue: SnapshotQueue::default(),
@@ -307,6 +310,7 @@ impl LocalReplicas {
         let condemn = Arc::new(move |node| directory.mark_peer_lost_data(node));
         let network = ReplicaNetwork::new(self.ctx.transport().clone(), group, me, condemn);
         let (time, pressure) = (Arc::new(time), wal.watch_snapshot_demand());
+        let cluster = self.ctx.directory.member().map(|member| member.cluster).unwrap_or_default();
         let parts = ShardOpenParams {
             group,
             me,
@@ -323,6 +327,7 @@ impl LocalReplicas {
             long_reads: Arc::clone(&self.long_reads),
             snapshot_queue: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
+            cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, group.shard),
             history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));

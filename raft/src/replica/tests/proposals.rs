@@ -95,6 +95,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
         pressure: wal.watch_snapshot_demand(),
         pacer: pacer.clone(),
         capacity: Default::default(),
+        cursors: Default::default(),
         snapshot_queue: SnapshotQueue::default(),
     };
     Shard::open(parts).await.unwrap()

@@ -55,13 +55,14 @@ impl ProposeLoop {
         let mut state = self.replica.read_content().state.clone();
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
         let evictable_bytes = capacity.evictable_bytes(&state);
+        let cursors = Arc::clone(&self.replica.cursors);
         let run = move || {
             let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
             let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
                 if budget.is_exhausted() {
                     return (Err(BUSY), stage);
                 }
-                let (result, stage) = steadfast_lua::run_script(script, stage);
+                let (result, stage) = steadfast_lua::run_script(script, stage.with_cursors(&cursors));
                 let is_full =
                     capacity.would_exceed_despite_eviction(stage.data_bytes().saturating_sub(bytes), evictable_bytes);
                 let key_bytes_max = capacity.max_stored_bytes_per_key();
@@ -97,12 +98,17 @@ impl Shard {
         batch.batch_options_mut()?.is_transaction = false;
         let commands = vec![LogCommand::Write(batch)];
         let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let cursors = Arc::clone(&self.inner.replica.cursors);
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
             let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
             let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
-                if budget.is_exhausted() { (Err(BUSY), stage) } else { steadfast_lua::run_script(script, stage) }
+                if budget.is_exhausted() {
+                    (Err(BUSY), stage)
+                } else {
+                    steadfast_lua::run_script(script, stage.with_cursors(&cursors))
+                }
             };
             Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run).script_replies)
         });

@@ -281,6 +281,7 @@ operations![V0_2: [
     &stream::delete::XACKDEL,
     &stream::claim::XNACK,
     &stream::idempotent::XCFGSET,
+    &script::KEYSPACE,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.

@@ -2,7 +2,7 @@
 
 use steadfast_codec::types::Key;
 
-use super::{CommandHandler, CommandSpec};
+use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
@@ -13,7 +13,8 @@ impl CommandPermission {
     pub fn for_command(number: u16) -> Self {
         let operation = CommandSpec::by_number(number).expect("calls are of listed operations");
         let need = match operation.handler {
-            // Each command of a script is checked when it runs.
+            // Each command of a script is checked when it runs, and so is that of `KEYSPACE`.
+            CommandHandler::Nondeterministic(_) if operation.keys == KeySpec::NONE => RequiredAccess::Login,
             CommandHandler::Read(_) | CommandHandler::Script(_) => RequiredAccess::Read,
             CommandHandler::Write(_) | CommandHandler::Copy(_) | CommandHandler::Nondeterministic(_) => {
                 RequiredAccess::Write

@@ -14,12 +14,16 @@
 //!    same inputs.
 //! 2. A script that fails changes nothing and records nothing.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_db, parse_integer};
 use super::cost::CommandCost;
+use super::key::cursors::ShardScanCursors;
+use super::key::keyspace::{self, KeyspaceCommand, KeyspaceRequest};
 use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::access::UserRights;
@@ -67,10 +71,33 @@ pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution r
 /// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
 pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the script needs more time");
 const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
-const NOT_ALLOWED_HERE: Failure = Failure::from_static(
+const SEVERAL_SHARDS: Failure = Failure::from_static(
     FailureKind::Limit,
-    "This Redis command is not allowed from script here, though it is in Redis",
+    "This Redis command is not allowed from script here: it concerns all keys, and a script sees only one of \
+     this cluster's shards. Send it by itself, or use a cluster with one shard",
 );
+const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
+const WRONG_ARITY: &str = "Wrong number of args calling Redis command from script";
+
+/// What a transaction sends for `KEYS`, `FLUSHDB` and the like. It runs as a script's call does, with the same checks.
+pub const KEYSPACE: CommandSpec = CommandSpec {
+    name: "KEYSPACE",
+    synopsis: "command [arg ...]",
+    summary: "Runs a command about all keys, on a cluster's only shard.",
+    category: AclCategory::Keyspace,
+    keys: KeySpec::NONE,
+    cost: CommandCost::KEYS,
+    handler: CommandHandler::Nondeterministic(|args| {
+        let (name, mut rest) = (args.next_bytes()?.clone(), Vec::new());
+        while 0 < args.remaining() {
+            rest.push(args.next_bytes()?.clone());
+        }
+        Ok(Box::new(move |stage| {
+            let command = KeyspaceCommand::by_name(&name).ok_or(NOT_ALLOWED)?;
+            stage.run_keyspace_command(command, &rest)
+        }))
+    }),
+};
 
 /// Whether a command's first argument is the hash of a script.
 pub fn is_evalsha(name: &[u8]) -> bool {
@@ -177,6 +204,8 @@ pub struct ScriptScratchKeyspace {
     is_brief: bool,
     /// What scripts may do. `None`: everything.
     rights: Option<UserRights>,
+    /// `None`: no cursor outlasts its `SCAN`, so the next one searches for its key.
+    cursors: Option<Arc<ShardScanCursors>>,
 }
 
 impl ScriptScratchKeyspace {
@@ -189,6 +218,12 @@ impl ScriptScratchKeyspace {
         let (context, unlogged_context) = (Some(context), Some(unlogged_context));
         let (rights, is_brief) = (batch.script_rights.clone(), batch.script_time == ScriptTimeLimit::Brief);
         Self { keyspace, context, unlogged_context, rights, is_brief, ..Self::default() }
+    }
+
+    /// Makes `SCAN` share its cursors with the node.
+    pub fn with_cursors(mut self, cursors: &Arc<ShardScanCursors>) -> Self {
+        self.cursors.get_or_insert_with(|| Arc::clone(cursors));
+        self
     }
 
     /// Returns the resulting keyspace and the recorded calls.
@@ -231,12 +266,23 @@ impl ScriptScratchKeyspace {
     }
 
     /// Whether the caller's rights allow a command.
-    pub fn is_permitted(&self, command: &[Bytes]) -> bool {
-        command.split_first().is_some_and(|(name, args)| self.check_permission(name, args).is_ok())
+    pub fn is_permitted(&self, command: &[Bytes]) -> Result<bool, Failure> {
+        let (name, args) =
+            command.split_first().ok_or("Please specify at least one argument for this redis lib call")?;
+        let is_known = CommandSpec::by_name(name).is_some()
+            || KeyspaceCommand::by_name(name).is_some()
+            || NON_DATA_COMMANDS.iter().chain(FORBIDDEN_COMMANDS).any(|it| name.eq_ignore_ascii_case(it));
+        if !is_known {
+            return Err("Invalid command passed to redis.acl_check_cmd()".into());
+        }
+        Ok(self.check_permission(name, args).is_ok())
     }
 
     fn check_permission(&self, name: &[u8], args: &[Bytes]) -> Result<(), AccessDenied> {
         let Some(rights) = &self.rights else { return Ok(()) };
+        if let Some(command) = KeyspaceCommand::by_name(name) {
+            return command.check_rights(rights);
+        }
         if let Some((number, operation)) = CommandSpec::by_name(name) {
             return rights
                 .check_access(&CommandPermission::for_command(number), operation.key_args(args).map(|key| &key[..]));
@@ -249,26 +295,24 @@ impl ScriptScratchKeyspace {
     }
 
     fn validate_and_execute(&mut self, name: &[u8], args: Vec<Bytes>) -> Result<RedisReply, Failure> {
+        if let Some(command) = KeyspaceCommand::by_name(name) {
+            return self.run_keyspace_command(command, &args);
+        }
         self.check_permission(name, &args)?;
         let Some((number, operation)) = CommandSpec::by_name(name) else {
             return self.run_non_data_command(name, &args);
         };
-        if operation.keys == KeySpec::NONE {
-            return Err(NOT_ALLOWED_HERE);
-        }
-        if matches!(operation.handler, CommandHandler::Script(_)) {
+        if operation.keys == KeySpec::NONE || matches!(operation.handler, CommandHandler::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
         let call = RedisCall { operation: number, db: self.db, args };
-        super::validate_call(&call, self.keyspace.release()).map_err(|why| {
-            let instead = "Wrong number of args calling Redis command from script";
-            if why.kind() == FailureKind::WrongArity { instead.into() } else { why }
-        })?;
+        super::validate_call(&call, self.keyspace.release())
+            .map_err(|why| if why.kind() == FailureKind::WrongArity { WRONG_ARITY.into() } else { why })?;
         if let Some(args) = call.geosearchstore_args() {
             return self.validate_and_execute(b"GEOSEARCHSTORE", args);
         }
         if self.is_read_only && operation.is_write() {
-            return Err("Write commands are not allowed from read-only scripts.".into());
+            return Err(READ_ONLY.into());
         }
         let is_here = |key| match self.key_scope {
             ScriptKeyScope::Nowhere => false,
@@ -286,6 +330,46 @@ impl ScriptScratchKeyspace {
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
         }
         Ok(self.execute_and_record(&call))
+    }
+
+    fn run_keyspace_command(&mut self, command: KeyspaceCommand, args: &[Bytes]) -> Result<RedisReply, Failure> {
+        if !command.accepts_arg_count(args.len()) {
+            return Err(WRONG_ARITY.into());
+        }
+        self.rights.iter().try_for_each(|rights| command.check_rights(rights))?;
+        let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
+        if !has_all_keys && command != KeyspaceCommand::Info {
+            return Err(SEVERAL_SHARDS);
+        }
+        self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
+        let request = KeyspaceRequest { view: self.view(), db: self.db, rights: self.rights.as_ref(), args };
+        match command {
+            KeyspaceCommand::DbSize => Ok(RedisReply::from_count(request.view.len(self.db))),
+            KeyspaceCommand::RandomKey => Ok(request.random_key()),
+            KeyspaceCommand::Keys => request.keys(),
+            KeyspaceCommand::Scan => request.scan(&self.cursors.clone().unwrap_or_default()),
+            KeyspaceCommand::Info => Ok(request.info(has_all_keys)),
+            KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
+            KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
+        }
+    }
+
+    fn flush(&mut self, args: &[Bytes], dbs: impl IntoIterator<Item = Database>) -> Result<RedisReply, Failure> {
+        keyspace::check_flush_args(args)?;
+        if self.is_read_only {
+            return Err(READ_ONLY.into());
+        }
+        if self.release() < ReleaseVersion::V0_3 {
+            return Err(Failure::limit_exceeded(
+                "a flush in a script needs release 0.3 on all nodes; finish the upgrade",
+            ));
+        }
+        if let Some(undo) = &mut self.undo {
+            undo.save_all(&self.keyspace);
+        }
+        // Only a limit can fail one, and that undoes the whole script.
+        let mut outputs = dbs.into_iter().map(|db| self.execute_and_record(&keyspace::flush_call(db)));
+        outputs.find_map(|output| output.failure().cloned()).map_or(Ok(RedisReply::Done), Err)
     }
 
     /// Runs an operation whose writes are logged instead of itself.
@@ -314,7 +398,7 @@ impl ScriptScratchKeyspace {
     /// Records a message. Its receivers are not known yet.
     fn queue_publish(&mut self, is_sharded: bool, args: &[Bytes; 2]) -> Result<RedisReply, Failure> {
         if self.is_read_only {
-            return Err("Write commands are not allowed from read-only scripts.".into());
+            return Err(READ_ONLY.into());
         }
         let [channel, payload] = args.clone();
         if limits::CHANNEL_BYTES_MAX < channel.len() {
@@ -353,7 +437,7 @@ impl ScriptScratchKeyspace {
                 self.db = parse_db(index)?;
                 Ok(RedisReply::Done)
             }
-            (b"KEYS" | b"SCAN" | b"FLUSHALL" | b"FLUSHDB", _) => Err(NOT_ALLOWED_HERE),
+            (name, _) if NON_DATA_COMMANDS.contains(&name) => Err(WRONG_ARITY.into()),
             (name, _) if FORBIDDEN_COMMANDS.contains(&name) => Err(NOT_ALLOWED.into()),
             _ => Err("Unknown Redis command called from script".into()),
         }
@@ -437,6 +521,9 @@ pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeys
     + Send
     + 'a;
 
+/// Connection commands that scripts can use.
+const NON_DATA_COMMANDS: &[&[u8]] = &[b"ECHO", b"PING", b"PUBLISH", b"SELECT", b"SPUBLISH", b"TIME"];
+
 /// Connection and node commands, which scripts cannot use.
 const FORBIDDEN_COMMANDS: &[&[u8]] = &[
     b"ACL",
@@ -449,11 +536,12 @@ const FORBIDDEN_COMMANDS: &[&[u8]] = &[
     b"EXEC",
     b"FUNCTION",
     b"HELLO",
-    b"INFO",
     b"MULTI",
     b"PSUBSCRIBE",
+    b"PUBSUB",
     b"QUIT",
     b"RESET",
+    b"ROLE",
     b"SCRIPT",
     b"SSUBSCRIBE",
     b"SUBSCRIBE",

@@ -88,6 +88,11 @@ impl KeyspaceWriteView<'_> {
 }
 
 impl KeyspaceReadView<'_> {
+    /// Returns the keyspace as it is stored, what has expired included.
+    pub(crate) fn stored_keyspace(&self) -> &Keyspace {
+        self.keyspace
+    }
+
     /// Returns the number of keys in `db`, those that have just expired included.
     pub(crate) fn len(&self, db: Database) -> usize {
         self.keyspace.db_totals(db).keys

@@ -1,7 +1,8 @@
 //! Undoing writes, for failed scripts and transactions, and for writes that exceed a quota or their reply budget.
 //!
 //! Operations write only the keys that they declare, so putting those back is enough. That costs less than keeping a
-//! clone of the keyspace, beside which each write copies its path through the trees.
+//! clone of the keyspace, beside which each write copies its path through the trees. Only a flush in a script
+//! takes such a clone.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,8 @@ use crate::keyspace::stored::StoredKeyValue;
 #[derive(Debug)]
 pub struct UndoLog {
     pub(super) stored: BTreeMap<Box<[u8]>, Option<StoredKeyValue>>,
+    /// The keyspace before the first flush. `stored` then has only what was written before that.
+    unflushed: Option<Box<Keyspace>>,
     applied: Revision,
     removals: RemovedKeyTable,
 }
@@ -30,13 +33,22 @@ impl UndoLog {
     /// Saves what `key` holds, unless it was saved before.
     pub fn save(&mut self, keyspace: &Keyspace, key: &Key) {
         let key = key.sort_key();
-        if !self.stored.contains_key(key) {
+        if self.unflushed.is_none() && !self.stored.contains_key(key) {
             self.stored.insert(key.into(), keyspace.stored.get(key).cloned());
         }
     }
 
+    /// Saves what all keys hold.
+    pub(crate) fn save_all(&mut self, keyspace: &Keyspace) {
+        self.unflushed.get_or_insert_with(|| keyspace.clone().into());
+    }
+
     /// Also undoes what `later` does.
     pub(crate) fn extend(&mut self, later: Self) {
+        if self.unflushed.is_some() {
+            return;
+        }
+        self.unflushed = later.unflushed;
         for (key, before) in later.stored {
             self.stored.entry(key).or_insert(before);
         }
@@ -45,7 +57,7 @@ impl UndoLog {
 
 impl Keyspace {
     pub(crate) fn begin_undo_log(&self) -> UndoLog {
-        UndoLog { stored: BTreeMap::new(), applied: self.applied, removals: self.removals.clone() }
+        UndoLog { stored: BTreeMap::new(), unflushed: None, applied: self.applied, removals: self.removals.clone() }
     }
 
     /// Begins a savepoint in an entry with these changes so far.
@@ -65,6 +77,9 @@ impl Keyspace {
 
     /// Puts back what `undo` has saved. Large collections that this displaces go to `changes`, to be freed later.
     pub(crate) fn roll_back(&mut self, undo: UndoLog, changes: &mut AppliedKeyChanges) {
+        if let Some(unflushed) = undo.unflushed {
+            *self = *unflushed;
+        }
         for (key, before) in undo.stored {
             changes.defer_free_if_large(match before {
                 Some(stored) => self.store(stored),

@@ -1,10 +1,12 @@
 //! Operations on keys of any type.
 
+pub mod cursors;
 pub mod delete;
 pub mod dump;
 pub mod exists;
 pub mod expire;
 pub mod items;
+pub mod keyspace;
 pub mod lease;
 pub mod object;
 pub mod persist;
