@@ -104,11 +104,7 @@ impl RedisSession {
                 ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
                     self.execute_queued_calls(&mut pipeline, wire).await?;
-                    if is_publish(&args) && self.is_logged_in_and_not_in_multi() && !self.is_subscribe_only() {
-                        Box::pin(self.execute_publishes(args, &mut requests, wire)).await?;
-                    } else {
-                        Box::pin(self.execute_connection_command(&args, wire)).await?;
-                    }
+                    Box::pin(self.execute_connection_commands(args, &mut requests, wire)).await?;
                     if self.has_quit {
                         return Ok(());
                     }
@@ -209,13 +205,16 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Executes a `PUBLISH` and those that directly follow it, and appends their replies.
-    async fn execute_publishes(
-        &self,
+    /// Executes a connection command. A `PUBLISH` takes those along that directly follow it.
+    async fn execute_connection_commands(
+        &mut self,
         first: Vec<Bytes>,
         requests: &mut Peekable<impl Iterator<Item = RespRequest>>,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
+        if !is_publish(&first) || !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
+            return self.execute_connection_command(&first, wire).await;
+        }
         wire.send_if_large(0).await?;
         let started = Instant::now();
         let mut sent = vec![(PendingPublish::send(COMMANDS, self, &first).await, first)];
