@@ -169,7 +169,13 @@ impl ShardBatch {
                 }
                 port.record_command_stats(&calls, outputs, client, started.elapsed())
             }
-            ShardBatchOutcome::Failed(_) => port.record_command_stats(&calls, &[], client, started.elapsed()),
+            ShardBatchOutcome::Failed(error) => {
+                let failed = |it: &PipelinedCall| {
+                    RedisReply::from(port.request_error_to_redis_error(error, Some(it.slot), it.writes))
+                };
+                let outputs: Vec<_> = self.commands.iter().map(failed).collect();
+                port.record_command_stats(&calls, &outputs, client, started.elapsed());
+            }
             ShardBatchOutcome::TooLarge(_) => {}
         }
         self.commands.iter_mut().zip(calls).for_each(|(command, call)| command.call = call);

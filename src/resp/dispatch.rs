@@ -296,7 +296,7 @@ impl RedisSession {
     fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
         if let Err(why) = COMMANDS.check_acl_for_command(self, &args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
-            self.port.stats().count_rejection(&args[0]);
+            self.port.stats().count_rejection(&args[0], &why);
             return ClassifiedRedisCommand::Refused(why);
         }
         self.show_to_monitors(&args);
@@ -321,7 +321,7 @@ impl RedisSession {
                 None => ClassifiedRedisCommand::Batched(call),
             },
             Err(why) => {
-                self.port.stats().count_rejection(operation.name.as_bytes());
+                self.port.stats().count_rejection(operation.name.as_bytes(), &why);
                 ClassifiedRedisCommand::Refused(why)
             }
         }

@@ -20,6 +20,9 @@ const SLOWLOG_ARG_BYTES_MAX: usize = 128;
 const SLOWLOG_LEN_MAX: i64 = 10_000;
 /// Samples kept for `LATENCY HISTORY`.
 const SPIKES_MAX: usize = 160;
+/// Most error codes that are counted apart, and the longest.
+const ERROR_CODES_MAX: usize = 128;
+const ERROR_CODE_BYTES_MAX: usize = 32;
 /// The only event of `LATENCY`.
 const LATENCY_EVENT: &str = "command";
 /// Latency buckets, by the next power of two in microseconds; the last covers 35 minutes and more.
@@ -34,6 +37,8 @@ pub(super) struct RedisPortStats {
     hits: u64,
     misses: u64,
     failures: u64,
+    /// Those by error code.
+    failures_by_code: BTreeMap<String, u64>,
     slow: VecDeque<SlowlogEntry>,
     slow_count: i64,
     /// The latest latency spikes, with time and duration: one per second.
@@ -81,6 +86,7 @@ impl Default for RedisPortStats {
             hits: 0,
             misses: 0,
             failures: 0,
+            failures_by_code: BTreeMap::new(),
             slow: VecDeque::new(),
             slow_count: 0,
             latency_history: VecDeque::new(),
@@ -132,23 +138,46 @@ impl RedisPortStats {
             None => self.connection_commands.entry(name).or_default(),
         };
         counted.record(took);
-        let has_failed = u64::from(reply.failure().is_some());
-        counted.failed += has_failed;
-        self.failures += has_failed;
+        if let Some(failure) = reply.failure() {
+            counted.failed += 1;
+            self.count_failure(failure);
+        }
     }
 
     /// Counts a command that was refused before it ran.
-    pub(super) fn count_rejection(&mut self, name: &[u8]) {
-        self.failures += 1;
+    pub(super) fn count_rejection(&mut self, name: &[u8], why: &Failure) {
+        self.count_failure(why);
         if let Some((number, _)) = CommandSpec::by_name(name) {
             self.commands[usize::from(number)].rejected += 1;
         }
     }
 
+    fn count_failure(&mut self, failure: &Failure) {
+        let prefix = failure.kind().prefix();
+        self.count_error(if prefix.is_empty() { failure.message() } else { prefix });
+    }
+
+    /// Counts an error reply, whose first word is its code. Scripts can invent any number of codes.
+    fn count_error(&mut self, text: &str) {
+        self.failures += 1;
+        let code = text.split(' ').next().unwrap_or_default();
+        let is_plain =
+            code.len() <= ERROR_CODE_BYTES_MAX && code.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
+        if let Some(count) = self.failures_by_code.get_mut(code) {
+            *count += 1;
+        } else if is_plain && self.failures_by_code.len() < ERROR_CODES_MAX {
+            self.failures_by_code.insert(code.to_owned(), 1);
+        }
+    }
+
     pub(super) fn count_hits_and_misses(&mut self, call: &RedisCall, output: &RedisReply) {
         match output {
-            RedisReply::Failed(_) | RedisReply::Error(_) => {
-                self.failures += 1;
+            RedisReply::Failed(failure) => {
+                self.count_failure(failure);
+                self.commands[usize::from(call.operation)].failed += 1;
+            }
+            RedisReply::Error(text) => {
+                self.count_error(text);
                 self.commands[usize::from(call.operation)].failed += 1;
             }
             _ if call.is_write() => {}
@@ -156,8 +185,9 @@ impl RedisPortStats {
             RedisReply::List(list) if CommandSpec::by_number(call.operation).is_some_and(|it| it.name == "MGET") => {
                 list.iter().for_each(|output| self.count_hits_and_misses(call, output));
             }
-            RedisReply::List(list) if list.is_empty() => self.misses += 1,
-            RedisReply::Bytes(_) | RedisReply::List(_) => self.hits += 1,
+            RedisReply::List(list) | RedisReply::Set(list) if list.is_empty() => self.misses += 1,
+            RedisReply::Map(pairs) if pairs.is_empty() => self.misses += 1,
+            RedisReply::Bytes(_) | RedisReply::List(_) | RedisReply::Set(_) | RedisReply::Map(_) => self.hits += 1,
             RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
             RedisReply::Done
             | RedisReply::Integer(_)
@@ -166,10 +196,8 @@ impl RedisPortStats {
             | RedisReply::BigNumber(_)
             | RedisReply::Verbatim(_)
             | RedisReply::Status(_)
-            | RedisReply::Set(_)
             | RedisReply::Pairs(_)
-            | RedisReply::Named(_)
-            | RedisReply::Map(_) => {}
+            | RedisReply::Named(_) => {}
         }
     }
 
@@ -180,6 +208,7 @@ impl RedisPortStats {
     pub(super) fn reset_command_counters(&mut self) {
         self.commands.fill(CommandLatencyStats::default());
         self.connection_commands.clear();
+        self.failures_by_code.clear();
         (self.hits, self.misses, self.failures) = (0, 0, 0);
     }
 
@@ -311,6 +340,12 @@ impl RedisPortStats {
              total_error_replies:{failures}\r\n"
         )
         .expect("a text takes all");
+    }
+
+    pub(super) fn write_errorstats(&self, out: &mut String) {
+        for (code, count) in &self.failures_by_code {
+            write!(out, "errorstat_{code}:count={count}\r\n").expect("a text takes all");
+        }
     }
 
     pub(super) fn write_commandstats(&self, out: &mut String) {

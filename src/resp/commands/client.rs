@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_state::commands::args::{SYNTAX_ERROR, parse_db, parse_integer, subcommand_arity_error};
+use steadfast_state::commands::args::{SYNTAX_ERROR, parse_db, parse_integer};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 

@@ -28,6 +28,7 @@ const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
     ("Replication", true, write_replication_section),
     ("CPU", true, write_cpu_section),
     ("Commandstats", false, |port, lines| port.stats().write_commandstats(&mut lines.0)),
+    ("Errorstats", true, |port, lines| port.stats().write_errorstats(&mut lines.0)),
     ("Latencystats", false, |port, lines| port.stats().write_latencystats(&mut lines.0)),
     ("Cluster", true, |port, lines| {
         lines.add("cluster_enabled", u8::from(port.cluster.is_some()));

@@ -61,6 +61,7 @@ fn info_counts_traffic_and_every_kind_of_command() {
         for part in [
             "keyspace_hits:1 ",
             "total_error_replies:2 ",
+            "errorstat_ERR:count=1 errorstat_WRONGTYPE:count=1 ",
             "cmdstat_llen:calls=1,",
             "cmdstat_exec:calls=1,",
             "cmdstat_publish:calls=1,",
