@@ -87,7 +87,7 @@ fn replies_convert_to_lua_values() {
 #[test]
 fn script_raised_errors_do_not_count_as_limit_errors() {
     let is_limit = |text| limit::as_limit_failure(&eval_reply(text)).is_some();
-    assert!(is_limit("redis.pcall('get', '')"));
+    assert!(is_limit("redis.pcall('get', ('k'):rep(1e6))"));
     assert!(is_limit("return #string.rep('x', 1e9)"));
     assert!(!is_limit("error(redis.error_reply('ERR the key is locked'))"));
     assert!(!is_limit("error(redis.error_reply('BUSY with something'))"));

@@ -110,6 +110,11 @@ impl SharedReplicaState {
         }
     }
 
+    pub(super) fn with_cursors(mut self, cursors: ShardScanCursors) -> Self {
+        self.cursors = cursors.into();
+        self
+    }
+
     fn set_state_bytes(&self, bytes: u64) {
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
         self.capacity.update_usage(before, bytes);

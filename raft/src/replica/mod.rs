@@ -205,9 +205,8 @@ impl Shard {
         let ShardOpenParams { group, me, timers, log, snapshots, content, network, time, .. } = parts;
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
-        let mut replica = SharedReplicaState::new(group, content, thread, parts.capacity, history);
-        replica.cursors = parts.cursors.into();
-        let replica = Arc::new(replica);
+        let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history);
+        let replica = Arc::new(replica.with_cursors(parts.cursors));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
             snapshots: snapshots.clone(),

@@ -118,12 +118,12 @@ fn scans_scripts_and_transactions_reveal_no_forbidden_key() {
             "EVAL \"return redis.call('PUBLISH', 'other:news', 'no')\" 0",
             "MULTI\r\nSET app:1 no\r\nGET a\r\nEXEC",
             "MULTI\r\nEVAL \"return redis.call('GET', 'a')\" 1 app:1\r\nEXEC",
-            "PSUBSCRIBE ap*",
             "EVAL \"return redis.call('KEYS', 'other:*')\" 0",
             "EVAL \"return redis.call('RANDOMKEY')\" 0",
             "EVAL \"return redis.call('DBSIZE')\" 0",
             "EVAL \"return redis.call('FLUSHDB')\" 0",
             "MULTI\r\nFLUSHALL\r\nEXEC",
+            "PSUBSCRIBE ap*",
         ] {
             let reply = writer.run_inline(command).await;
             assert!(reply.contains("-NOPERM") && !reply.contains("secret"), "{command}: {reply}");
