@@ -3,8 +3,8 @@
 //! Lua's own matcher backtracks without a time limit, and recurses as deep as the pattern is long: a short pattern can
 //! take years, and a long one can overflow the stack. This one finds the same matches, within limits.
 //!
-//! It serves `find` and `match` itself. For `gsub` and `gmatch`, whose time goes into the values that they make, it is a
-//! dry run: Lua's own functions take the same steps, so they may run once it has ended.
+//! Lua's own functions are faster, and run where they are known to end: on a text so short that the pattern cannot take
+//! long on it, and for `gsub` and `gmatch` after a dry run of this matcher, which takes the same steps.
 
 use std::rc::Rc;
 
@@ -21,6 +21,8 @@ const STEPS_PER_CHECK: usize = 10_000;
 const GSUB_STEPS_MAX: usize = 1 << 25;
 /// Most steps of a search that a script can repeat many times between clock checks.
 const REPEATED_STEPS_MAX: usize = 1 << 18;
+/// Longest pattern that Lua matches without a dry run.
+const SHORT_PATTERN_BYTES_MAX: usize = 64;
 /// A pattern without any of these is a plain text.
 const SPECIAL_CHARS: &[u8] = b"^$*+?.([%-";
 
@@ -64,7 +66,7 @@ pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<S
         let anchored = pattern.strip_prefix(b"^");
         let mut matcher = LuaPatternMatcher::new(lua, &of_gsub, &text, anchored.unwrap_or(&pattern));
         let steps = (text.len() + 1).saturating_mul(pattern.len() + by_len + 1);
-        if steps <= GSUB_STEPS_MAX && matcher.is_linear() {
+        if steps <= GSUB_STEPS_MAX && matcher.backtracking_items() == Some(0) {
             matcher.charge_steps(steps)?;
         } else {
             let (matches, _) = matcher.dry_run(max, anchored.is_some())?;
@@ -77,11 +79,20 @@ pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<S
     let try_gmatch = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
         let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
         let mut matcher = LuaPatternMatcher::new(lua, &of_gmatch, &text, &pattern);
-        if (text.len() + 1).saturating_mul(pattern.len()) <= REPEATED_STEPS_MAX && matcher.is_linear() {
-            return Ok(true);
-        }
         matcher.dry_run(usize::MAX, false).map(|(_, last_steps)| last_steps <= REPEATED_STEPS_MAX)
     };
+    let of_pattern = Rc::clone(running);
+    // Returns a length below which no text makes the pattern take long.
+    let short_len = move |lua: &Lua, pattern: LuaString| {
+        let pattern = pattern.as_bytes();
+        let matcher =
+            (pattern.len() <= SHORT_PATTERN_BYTES_MAX).then(|| LuaPatternMatcher::new(lua, &of_pattern, b"", &pattern));
+        // Each such item, and the start, can be at any place of the text.
+        let bits = (REPEATED_STEPS_MAX / (pattern.len() + 1)).checked_ilog2().unwrap_or(0);
+        Ok(matcher.and_then(|it| it.backtracking_items()).map_or(0, |items| 1_u32 << (bits / (items + 1))))
+    };
+    native.set("short_len", lua.create_function(short_len)?)?;
+    native.set("SHORT_PATTERN_BYTES_MAX", SHORT_PATTERN_BYTES_MAX)?;
     native.set("try_gsub", lua.create_function(try_gsub)?)?;
     native.set("try_gmatch", lua.create_function(try_gmatch)?)
 }
@@ -136,20 +147,21 @@ impl<'a> LuaPatternMatcher<'a> {
         Self { lua, running, text, pattern, captures, depth: 0, steps: 0, check_at: STEPS_PER_CHECK }
     }
 
-    /// Whether the pattern cannot backtrack: it is single characters, of which only the last may repeat.
-    fn is_linear(&self) -> bool {
-        let mut p = 0;
+    /// Counts the items that can take many steps in a match that then fails. `None`: the pattern is malformed.
+    fn backtracking_items(&self) -> Option<u32> {
+        let (mut p, mut items) = (0, 0);
         loop {
-            p = match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
-                (0, _) => return true,
-                (b'(' | b')', _) => p + 1,
-                (b'%', b'b' | b'f' | b'0'..=b'9') => return false,
-                _ => match self.end_of_pattern_char_class(p) {
-                    Ok(end) if b"*+-?".contains(&self.pattern_byte(end)) => {
-                        return self.pattern[end + 1..].iter().all(|byte| *byte == b')');
-                    }
-                    Ok(end) => end,
-                    Err(_) => return false,
+            (p, items) = match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
+                (0, _) => return Some(items),
+                (b'(' | b')', _) => (p + 1, items),
+                (b'%', b'b') => (p + 4, items + 1),
+                (b'%', b'0'..=b'9') => (p + 2, items + 1),
+                (b'%', b'f') => (self.end_of_pattern_char_class(p + 2).ok()?, items),
+                _ => match self.end_of_pattern_char_class(p).ok()? {
+                    end if !b"*+-?".contains(&self.pattern_byte(end)) => (end, items),
+                    // Nothing fails after the last.
+                    end if self.pattern[end + 1..].iter().all(|byte| *byte == b')') => return Some(items),
+                    end => (end + 1, items + 1),
                 },
             };
         }

@@ -33,13 +33,42 @@ function string.rep(s, n)
 end
 getmetatable("").__metatable = false
 
-string.find, string.match = native.find, native.match
+-- Lua's own pattern functions run only where they are known to end: see pattern.rs.
+local base_find, base_match, base_gmatch, base_gsub = string.find, string.match, string.gmatch, string.gsub
+local find, match, try_gmatch, try_gsub = native.find, native.match, native.try_gmatch, native.try_gsub
 
--- Lua's own run once a dry run has shown that they end.
-local base_gmatch, base_gsub, try_gmatch, try_gsub = string.gmatch, string.gsub, native.try_gmatch, native.try_gsub
+-- By pattern: the length below which a text is short.
+local SHORT_LENS_MAX, SHORT_PATTERN_BYTES_MAX = 256, native.SHORT_PATTERN_BYTES_MAX
+local short_lens, short_lens_count = {}, 0
+
+local function add_short_len(p)
+    if type(p) ~= "string" or SHORT_PATTERN_BYTES_MAX < #p then
+        return 0
+    end
+    if short_lens_count == SHORT_LENS_MAX then
+        short_lens, short_lens_count = {}, 0
+    end
+    short_lens_count = short_lens_count + 1
+    short_lens[p] = native.short_len(p)
+    return short_lens[p]
+end
+
+function string.find(s, p, from, is_plain)
+    if type(s) == "string" and #s < (short_lens[p] or add_short_len(p)) then
+        return base_find(s, p, from, is_plain)
+    end
+    return find(s, p, from, is_plain)
+end
+
+function string.match(s, p, from)
+    if type(s) == "string" and #s < (short_lens[p] or add_short_len(p)) then
+        return base_match(s, p, from)
+    end
+    return match(s, p, from)
+end
 
 function string.gmatch(s, p)
-    if try_gmatch(s, p) then
+    if type(s) == "string" and #s < (short_lens[p] or add_short_len(p)) or try_gmatch(s, p) then
         return base_gmatch(s, p)
     end
     local next_match = base_gmatch(s, p)
@@ -59,7 +88,10 @@ local gsub_depth = 0
 
 function string.gsub(s, p, by, max)
     local kind = type(by)
-    max = try_gsub(s, p, max, kind == "string" and #by or 0)
+    local by_len = kind == "string" and #by or 0
+    if type(s) ~= "string" or (short_lens[p] or add_short_len(p)) <= #s * (1 + by_len / 8) then
+        max = try_gsub(s, p, max, by_len)
+    end
     if kind == "table" and getmetatable(by) ~= nil then
         -- Only Lua code is interrupted, and __index may be none.
         local values = by

@@ -187,7 +187,7 @@ fn infinite_loops_time_out() {
     assert!(why.failure().is_some_and(|why| why.message().contains("not enough memory")), "{why:?}");
     // A pattern on which Lua's own matcher would practically never finish.
     assert_eval("return ('a'):rep(99):find(('a-'):rep(30) .. 'b')", over);
-    assert_eval("return ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
+    assert_eval("local s = ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
     assert_eval("return 'and others run'", "and others run");
 }
 
@@ -198,6 +198,7 @@ fn gsub_and_gmatch_end_at_the_time_limit() {
         "for _ in ('a'):rep(99):gmatch(('a-'):rep(30) .. 'b') do end",
         "for _ in ('a'):rep(99):gfind(('a-'):rep(30) .. 'b') do end",
         "return ('a'):rep(1e5):gsub('[' .. ('b'):rep(1e5) .. 'a]*', '')",
+        "while true do ('a'):rep(30):match(('a*'):rep(12) .. 'b') end",
         "return ('a'):gsub('a', function() while true do end end)",
     ] {
         let LogCommand::Write(batch) = eval_command(text, &["0"]) else { unreachable!("scripts are calls") };
@@ -422,7 +423,9 @@ proptest! {
     }
 
     #[test]
-    fn patterns_match_as_in_native_lua(text in "[ab1 (),.]{0,12}", pattern in PATTERN, by in "([ab]|%[0-3%]){0,3}") {
+    fn patterns_match_as_in_native_lua(text in "[ab1 (),.]{0,12}", pattern in PATTERN, by in "([ab]|%[0-3%]){0,3}", is_long: bool) {
+        // A pattern ends at a 0, but counts as long with what follows: so our matcher runs too.
+        let pattern = if is_long { pattern + &"\0".repeat(99) } else { pattern };
         let lua = Lua::new();
         let expected: String = lua
             .load(SAME_AS_LUA)
