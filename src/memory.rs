@@ -50,6 +50,8 @@ pub(crate) struct ClientMemoryPools {
     pub(crate) redis: RequestMemorySemaphore,
     /// For large replies to them.
     pub(crate) redis_replies: RequestMemorySemaphore,
+    /// For the commands of clients that send a whole pipeline before they read.
+    pub(crate) redis_backlog: RequestMemorySemaphore,
     /// For open transactions, watched keys and blocked commands.
     pub(crate) redis_parked: RequestMemorySemaphore,
     /// For the largest possible replies of writes in flight. `None`: there is no limit.
@@ -74,6 +76,7 @@ impl ClientMemoryPools {
             http: pool(CLIENTS_BYTES_MAX),
             redis: pool(COMMANDS_BYTES_MAX),
             redis_replies: RequestMemorySemaphore::new(replies),
+            redis_backlog: RequestMemorySemaphore::new(share.map_or(CLIENTS_BYTES_MAX, |share| 2 * share)),
             redis_parked: pool(CLIENTS_BYTES_MAX),
             // Hardly any reply is as large as it might be, so this is not set aside.
             redis_in_flight: limit_bytes
@@ -100,7 +103,7 @@ impl ClientMemoryPools {
 
     /// Returns the bytes that large requests and replies hold now.
     pub(crate) fn requests_held_bytes(&self) -> u64 {
-        let pools = [&self.http, &self.redis, &self.redis_replies, &self.redis_parked];
+        let pools = [&self.http, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked];
         pools.iter().map(|pool| pool.held_bytes() as u64).sum()
     }
 }

@@ -21,11 +21,12 @@ use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, Database};
+use steadfast_codec::types::{ClusterId, Database, Key};
 use steadfast_raft::node::api::{
-    ForwardingMode, KeyContent, KeyListPage, KeyScanRangeAndLimits, ListedKey, LocalClusterStatus, ReadConsistency,
-    RequestError, ValueType,
+    ForwardingMode, FoundKey, KeyContent, KeyListPage, KeyScanRangeAndLimits, ListedKey, LocalClusterStatus,
+    ReadConsistency, RequestError, ValueOrType, ValueType,
 };
+use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
@@ -60,11 +61,45 @@ pub(super) async fn handle_list(
     let size = capacity.responses.reserve_page();
     let scan = KeyScanRangeAndLimits { bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
-    let page = node.list_keys(scan, ReadConsistency::Linearizable, &[], started + timeout).await;
-    let page = page.map_err(|error| list_error_to_problem(&error, &node.status()))?;
-    let mut response = json_response(StatusCode::OK, &render_page(page, cluster, bytes_max));
-    response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static("linearizable"));
-    Ok(response)
+    let (db, with_values, deadline) = (scan.db, scan.with_values, started + timeout);
+    let to_problem = |error| list_error_to_problem(&error, &node.status());
+    let mut page = node.list_keys(scan, ReadConsistency::Linearizable, &[], deadline).await.map_err(to_problem)?;
+    let respond = |page| {
+        let mut response = json_response(StatusCode::OK, &render_page(page, cluster, bytes_max));
+        response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static("linearizable"));
+        Ok(response)
+    };
+    // A scan leaves out a large value. It gets a page of its own.
+    let lacks_value = |it: &ListedKey| with_values && it.kind == ValueType::String && it.content.is_none();
+    let Some(large) = page.keys.iter().position(lacks_value) else { return respond(page) };
+    page.keys.truncate(large.max(1));
+    page.covered_up_to = page.keys.last().map(|listed| listed.key.clone());
+    if 0 < large {
+        return respond(page);
+    }
+    let read = || async {
+        let keys = Vec::from_iter(read_again(node, db, &page.keys[0], deadline).await.map_err(to_problem)?);
+        respond(KeyListPage { keys, ..page.clone() })
+    };
+    Box::pin(capacity.read_within_response_budget(deadline, read)).await
+}
+
+/// Reads a listed key with its value, unless it is gone.
+async fn read_again(
+    node: &Node,
+    db: Database,
+    listed: &ListedKey,
+    deadline: Instant,
+) -> Result<Option<ListedKey>, RequestError> {
+    let key = Key::new(db, listed.key.clone()).expect("it is stored");
+    let found = node.get(key, ReadConsistency::Linearizable, deadline).await?.body;
+    Ok(found.map(|FoundKey { content, revision, expires_in }| {
+        let (kind, content) = match content {
+            ValueOrType::Value(value) => (ValueType::String, Some(KeyContent::Value(value))),
+            ValueOrType::Collection(kind) => (kind, None),
+        };
+        ListedKey { kind, content, revision, expires_in, ..listed.clone() }
+    }))
 }
 
 pub(super) fn list_error_to_problem(error: &RequestError, status: &LocalClusterStatus) -> Box<Problem> {

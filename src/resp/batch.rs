@@ -75,6 +75,12 @@ impl PipelinedCall {
         Self { position, slot, writes: call.is_write(), call, overflow }
     }
 
+    /// Returns its call, with the arguments of the further ones.
+    pub(super) fn into_call(mut self) -> RedisCall {
+        self.call.args.extend(self.overflow.into_iter().flat_map(|call| call.args));
+        self.call
+    }
+
     pub(super) fn reply_bytes_max(&self) -> usize {
         self.call.reply_bytes_max()
     }
@@ -141,7 +147,9 @@ impl ShardBatch {
         let started = Instant::now();
         let deadline = started + port.timeout.duration;
         let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
-        let result = if has_overflow || shares_limits {
+        let result = if shares_limits && !has_overflow {
+            Box::pin(node.run_calls_or_undo(calls.clone(), deadline)).await
+        } else if has_overflow {
             let outputs = Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await;
             outputs.map(|outputs| outputs.expect("it watches no keys"))
         } else {

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | commands | commands being received or executed, counted before they are parsed | clients wait |
 //! | replies | replies not yet sent | clients wait |
+//! | backlog | input that arrives while replies are stuck | see [`super::backlog`] |
 //! | parked | what a client may keep for ever: transactions, watched keys, blocked commands | the request is refused |
 //!
 //! Up to [`SMALL_BYTES`] of each are not counted. While others wait for a budget, a client that holds some of it must
@@ -38,10 +39,11 @@ pub(super) const CLIENT_REPLIES_BYTES_MAX: usize = 64 << 20;
 pub(super) struct RedisPortMemoryBudgets {
     commands: Arc<ClientMemoryBudget>,
     replies: Arc<ClientMemoryBudget>,
+    backlog: Arc<ClientMemoryBudget>,
     parked: Arc<ClientMemoryBudget>,
     in_flight: Option<Arc<ClientMemoryBudget>>,
-    /// Bytes of replies over budget that cannot be dropped, because their commands were applied.
-    overdraft_bytes: AtomicUsize,
+    /// Bytes of replies over budget that cannot be dropped, because their commands were applied. The node has it too.
+    overdraft_bytes: Arc<AtomicUsize>,
 }
 
 /// A connection's reservations. Dropping it releases them and unregisters the client.
@@ -63,16 +65,21 @@ pub(super) struct ConnectionMemory {
 }
 
 impl RedisPortMemoryBudgets {
-    pub(super) fn new(memory: &ClientMemoryPools) -> Self {
+    pub(super) fn new(memory: &ClientMemoryPools, overdraft_bytes: Arc<AtomicUsize>) -> Self {
         let budget = ClientMemoryBudget::new;
         let ClientMemoryPools { redis, redis_replies, redis_parked, redis_in_flight, .. } = memory;
         Self {
             commands: budget(redis, redis.bytes / COMMAND_BYTES_MAX),
             replies: budget(redis_replies, redis_replies.bytes / (4 * limits::REPLY_BYTES_MAX)),
+            backlog: budget(&memory.redis_backlog, 0),
             parked: budget(redis_parked, 0),
             in_flight: redis_in_flight.as_ref().map(|pool| budget(pool, 0)),
-            overdraft_bytes: AtomicUsize::new(0),
+            overdraft_bytes,
         }
+    }
+
+    pub(super) fn new_backlog_reservation(&self) -> MemoryReservation {
+        MemoryReservation::empty(&self.backlog)
     }
 
     /// Returns an empty reservation for what a client may keep for ever.
@@ -82,7 +89,7 @@ impl RedisPortMemoryBudgets {
 
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
-        [&self.commands, &self.replies, &self.parked].map(|it| it.pool.held_bytes()).iter().sum()
+        [&self.commands, &self.replies, &self.backlog, &self.parked].map(|it| it.pool.held_bytes()).iter().sum()
     }
 }
 
@@ -250,7 +257,7 @@ mod tests {
 
     /// Returns clients of a port that has 16 MiB for commands, and as much for replies.
     fn test_connections(count: usize) -> Vec<ConnectionMemory> {
-        let capacity = Arc::new(RedisPortMemoryBudgets::new(&ClientMemoryPools::new(Some(256 << 20))));
+        let capacity = Arc::new(RedisPortMemoryBudgets::new(&ClientMemoryPools::new(Some(256 << 20)), Arc::default()));
         let (clients, address) = (Arc::<RedisClientRegistry>::default(), ([127, 0, 0, 1], 1).into());
         let enter = |_| ConnectionMemory::new(&capacity, &clients, &clients.register(address, address));
         (0..count).map(enter).collect()

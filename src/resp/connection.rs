@@ -9,9 +9,11 @@
 use std::sync::Arc;
 
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
+use super::backlog::ReadAheadStream;
 use super::capacity::ConnectionMemory;
 use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::parser::RespParser;
@@ -20,13 +22,26 @@ use super::session::RedisSession;
 use super::traffic::CountedStream;
 use super::wire::{BufferedRedisConnection, ParsedPipeline};
 
+const PIPELINE_TOO_LONG: Failure = Failure::custom(
+    "ERR the pipeline exceeds the memory for commands that wait: neither this command nor any later one was executed; \
+     send shorter pipelines, read replies while sending, or raise memory_limit",
+);
+
 pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, client: Arc<RedisClientInfo>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let held = ConnectionMemory::new(&port.capacity, &port.clients, &client);
     let stream = CountedStream { stream, counters: &port.traffic };
-    let mut wire = BufferedRedisConnection::new(stream, Arc::clone(&client), held, port.timeout.closes_connection);
+    let read_ahead_bytes = Arc::default();
+    let stream = ReadAheadStream::new(stream, port.capacity.new_backlog_reservation(), Arc::clone(&read_ahead_bytes));
+    let mut wire = BufferedRedisConnection::new(
+        stream,
+        Arc::clone(&client),
+        held,
+        port.timeout.closes_connection,
+        read_ahead_bytes,
+    );
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
@@ -34,7 +49,7 @@ where
 }
 
 async fn serve_commands<S>(
-    wire: &mut BufferedRedisConnection<S>,
+    wire: &mut BufferedRedisConnection<ReadAheadStream<S>>,
     session: &mut RedisSession,
     port: &RedisPortState,
 ) -> Result<(), RedisClientDisconnected>
@@ -43,6 +58,7 @@ where
 {
     let mut parser = RespParser::default();
     loop {
+        wire.stream.is_allowed = !session.needs_login();
         let ParsedPipeline { requests, error: broken } = wire.parse_buffered(&mut parser, session.needs_login());
         let was_silent = requests.is_empty();
         if !was_silent {
@@ -64,6 +80,12 @@ where
         if !wire.replies.is_empty() {
             wire.unmask_errors_if_pipeline_ends(&parser).await;
             with_login_deadline(deadline, wire.send_replies(0)).await?;
+        } else if was_silent && wire.stream.has_overflowed() {
+            tracing::warn!(address = %wire.client.address(), "a pipeline exceeded the memory for commands that wait");
+            wire.replies.put(&PIPELINE_TOO_LONG.into(), session.protocol);
+            wire.send_replies(0).await?;
+            wire.shutdown_and_discard_input().await;
+            return Ok(());
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
             with_login_deadline(deadline, wait_for_input(wire, session, &parser)).await?;

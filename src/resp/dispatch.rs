@@ -30,6 +30,7 @@ use super::publish::{PendingPublish, is_publish};
 use super::reply::is_definitely_not_applied;
 use super::session::RedisSession;
 use super::split::{CrossSlotSplitCommand, split_by_slot};
+use super::stream::{open_large_read, send_streamed};
 use super::tracking::connection::push_while;
 use super::transaction::{concerns_all_keys, deep_copy_args, is_fcall};
 use super::wire::BufferedRedisConnection;
@@ -175,7 +176,20 @@ impl RedisSession {
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         while !pipeline.is_executed() {
-            wire.send_if_large(pipeline.buffered_reply_bytes()).await?;
+            // A stale read could miss a write of its own pipeline, or a change that `WATCH` or tracking has already seen.
+            let tracking = self.tracking.on.as_deref();
+            let must_be_fresh = wire.has_written || self.transaction.is_watching() || tracking.is_some();
+            let consistency = if must_be_fresh { ReadConsistency::Linearizable } else { self.consistency };
+            // This includes the values that an `MGET` has read so far.
+            let kept = pipeline.buffered_reply_bytes();
+            if let Some(read) = pipeline.take_large_read() {
+                let open = async { open_large_read(read?, &self.login.node, consistency).await };
+                Box::pin(send_streamed(open, self.protocol, kept, wire)).await?;
+                pipeline.write_replies(&mut wire.replies, self.protocol);
+                wire.memory.reserve_replies_or_overdraw(pipeline.buffered_reply_bytes() + wire.replies.len());
+                continue;
+            }
+            wire.send_if_large(kept).await?;
             let mut in_flight =
                 wire.memory.reserve_in_flight_reply_bytes(|| pipeline.reply_bound_from_first_write()).await;
             if wire.memory.is_shared_reply_pool_overdrawn()
@@ -184,10 +198,6 @@ impl RedisSession {
                 in_flight = None;
                 wire.memory.reserve_replies(pipeline.buffered_reply_bytes() + bytes).await?;
             }
-            // A stale read could miss a write of its own pipeline, or a change that `WATCH` or tracking has already seen.
-            let tracking = self.tracking.on.as_deref();
-            let must_be_fresh = wire.has_written || self.transaction.is_watching() || tracking.is_some();
-            let consistency = if must_be_fresh { ReadConsistency::Linearizable } else { self.consistency };
             let sender = RespShardBatchExecutor { client: &self.client, node: &self.login.node, consistency, tracking };
             let round = {
                 let round = pin!(pipeline.execute_round(&self.port, sender, &mut wire.memory));
@@ -270,6 +280,15 @@ impl RedisSession {
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
                 push_while(receiver, reply, &mut wire.replies, &mut wire.stream).await
             };
+            if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
+                self.port.stats().count_connection_command();
+                let open = Box::pin(self.login.node.stream_keys(
+                    self.db,
+                    args[1].clone(),
+                    Instant::now() + limits::TIMEOUT_MAX,
+                ));
+                return Box::pin(send_streamed(open, self.protocol, 0, wire)).await;
+            }
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             self.write_reply(&reply, wire);
             reply

@@ -38,6 +38,7 @@ pub(crate) use self::port::{RedisPortSettings, RedisPortState};
 use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
 use crate::tls::MaybeTlsStream;
 
+mod backlog;
 mod batch;
 mod capacity;
 mod clients;
@@ -57,6 +58,7 @@ mod sentinel;
 mod session;
 mod split;
 mod stats;
+mod stream;
 mod subscriptions;
 mod tracking;
 mod traffic;

@@ -8,7 +8,8 @@
 //! across shards.
 //!
 //! Replies of reads that exceed the budget ([`super::capacity`]) are dropped, and the reads are retried one by
-//! one.
+//! one. A read whose reply is too large to be held at all waits until every earlier reply is sent, and is then
+//! [streamed](super::stream).
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,8 +17,10 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_raft::service::large_replies::MgetItem;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::failure::Failure;
 
 use super::batch::{
     PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_acl_or_space_refusal,
@@ -44,6 +47,17 @@ pub(super) struct CommandPipeline {
     writes_max: usize,
     /// Whether a write was or may have been applied.
     has_written: bool,
+    /// The position of a read that must be streamed. No later command runs before it.
+    large_read_at: Option<usize>,
+}
+
+/// A read that must be streamed.
+#[derive(Debug)]
+pub(super) enum LargeRead {
+    Call(RedisCall),
+    /// An `MGET` that was split: one of its parts, and its keys. Those already read must not be read again, since later
+    /// commands may have changed them.
+    Values(RedisCall, Vec<MgetItem>),
 }
 
 #[derive(Debug)]
@@ -68,6 +82,7 @@ impl Default for CommandPipeline {
             round_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
             has_written: false,
+            large_read_at: None,
         }
     }
 }
@@ -159,7 +174,9 @@ impl CommandPipeline {
             WriteBatchLimits { commands_max: self.writes_max, takes_reads: port.node.exceeding_limit_aborts_txn() };
         let mut batches: Vec<ShardBatch> = Vec::new();
         let mut later = Vec::new();
-        for command in self.waiting.drain(..self.round_commands_max.min(self.waiting.len())) {
+        let ready =
+            self.large_read_at.map_or(self.waiting.len(), |at| self.waiting.partition_point(|it| it.position < at));
+        for command in self.waiting.drain(..self.round_commands_max.min(ready)) {
             let shard = shard_of(command.slot);
             let at = batches.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {
                 batches.insert(at, ShardBatch::new(shard));
@@ -201,7 +218,13 @@ impl CommandPipeline {
                     }
                     self.store_replies_and_requeue_rest(batch, outputs);
                 }
-                ShardBatchOutcome::Replies(outputs) => found.push((batch, outputs)),
+                ShardBatchOutcome::Replies(mut outputs) => {
+                    if let Some(at) = outputs.iter().position(RedisReply::needs_paged_read) {
+                        outputs.truncate(at);
+                        self.stream_later(batch.commands[at].position);
+                    }
+                    found.push((batch, outputs));
+                }
                 ShardBatchOutcome::TooLarge(commands_max) => {
                     self.writes_max = self.writes_max.min(commands_max);
                     self.requeue(batch.commands);
@@ -218,7 +241,7 @@ impl CommandPipeline {
             for (batch, outputs) in found {
                 self.store_replies_and_requeue_rest(batch, outputs);
             }
-            self.fail_oversized_split_mget();
+            self.stream_rest_of_large_mget();
             return Ok(());
         }
         let first = |(batch, outputs): &(ShardBatch, Vec<RedisReply>)| {
@@ -263,25 +286,50 @@ impl CommandPipeline {
         }
     }
 
-    /// Abandons a partly merged reply that exceeds the per-client reply budget.
-    fn fail_oversized_split_mget(&mut self) {
-        if self.buffered_reply_bytes <= CLIENT_REPLIES_BYTES_MAX {
-            return;
+    fn stream_later(&mut self, position: usize) {
+        self.large_read_at = Some(self.large_read_at.map_or(position, |at| at.min(position)));
+    }
+
+    /// Reads no more parts of a merged reply that exceeds the per-client reply budget.
+    fn stream_rest_of_large_mget(&mut self) {
+        if CLIENT_REPLIES_BYTES_MAX < self.buffered_reply_bytes
+            && let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), parts)) = self.replies.front()
+            && let Some(next) = self.waiting.first().filter(|next| parts.contains(&next.position))
+        {
+            self.stream_later(next.position);
         }
-        let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), parts)) = self.replies.front() else {
-            return;
+    }
+
+    /// Removes the read that must be streamed, once its reply is the next. Returns an error instead if a part failed.
+    pub(super) fn take_large_read(&mut self) -> Option<Result<LargeRead, Failure>> {
+        let at = self.large_read_at?;
+        // It may have failed with an earlier command of its shard.
+        if self.waiting.binary_search_by_key(&at, |command| command.position).is_err() {
+            self.large_read_at = None;
+            return None;
+        }
+        if self.waiting[0].position != at {
+            return None;
+        }
+        self.large_read_at = None;
+        let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(order), parts)) = self.replies.pop_front()
+        else {
+            return Some(Ok(LargeRead::Call(self.waiting.remove(0).into_call())));
         };
-        let (parts, replies) = (parts.clone(), &mut self.results[parts.clone()]);
-        let bytes: usize = replies.iter().flatten().map(RedisReply::approx_bytes).sum();
-        if bytes <= CLIENT_REPLIES_BYTES_MAX || replies.iter().all(Option::is_some) {
-            return;
+        let count = self.waiting.partition_point(|command| command.position < parts.end);
+        let mut unread: VecDeque<_> = self.waiting.drain(..count).map(PipelinedCall::into_call).collect();
+        let (mget, mut items, mut failed) = (unread[0].clone(), Vec::new(), None);
+        for result in self.results[parts].iter_mut().map(Option::take) {
+            self.buffered_reply_bytes -= result.as_ref().map_or(0, RedisReply::approx_bytes);
+            match result {
+                None => items.extend(unread.pop_front().expect("it waited").args.into_iter().map(MgetItem::Unread)),
+                Some(RedisReply::List(values)) => items.extend(values.into_iter().map(MgetItem::Read)),
+                Some(other) => failed = failed.or(other.failure().cloned()),
+            }
         }
-        replies.fill(None);
-        self.buffered_reply_bytes -= bytes;
-        self.waiting.retain(|command| !parts.contains(&command.position));
-        let why = "the answer would be too large; ask for fewer keys at once";
-        self.set_result(parts.start, RedisReply::Failed(why.into()));
-        self.replies[0] = PipelinedReplyShape::Single(parts.start, NullArrays::None);
+        let mut items: Vec<_> = order.into_iter().zip(items).collect();
+        items.sort_unstable_by_key(|(place, _)| *place);
+        Some(failed.map_or_else(|| Ok(LargeRead::Values(mget, items.into_iter().map(|(_, item)| item).collect())), Err))
     }
 
     /// Appends the replies of completed commands, in order.

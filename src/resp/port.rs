@@ -73,7 +73,7 @@ impl RedisPortState {
         let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
         // Cluster clients get redirects.
         let route = if cluster.is_some() { ForwardingMode::Redirect } else { ForwardingMode::Proxy };
-        let capacity = Arc::new(RedisPortMemoryBudgets::new(memory));
+        let capacity = Arc::new(RedisPortMemoryBudgets::new(memory, node.unread_reply_bytes()));
         Self {
             node: node.with_forwarding(route),
             authenticator,

@@ -155,11 +155,21 @@ impl ReplyBuffer {
         if bytes.len() < SHARED_BYTES_MIN {
             self.last.put_slice(bytes);
         } else {
-            self.seal_chunk();
-            self.bytes += bytes.len();
-            self.pieces.push_back(bytes.clone());
+            self.put_shared(bytes.clone());
         }
         self.last.put_slice(b"\r\n");
+    }
+
+    /// Appends bytes that are encoded already.
+    pub(super) fn put_raw(&mut self, bytes: &[u8]) {
+        self.last.put_slice(bytes);
+    }
+
+    /// Does the same without a copy.
+    pub(super) fn put_shared(&mut self, bytes: Bytes) {
+        self.seal_chunk();
+        self.bytes += bytes.len();
+        self.pieces.push_back(bytes);
     }
 
     fn put_length_line(&mut self, kind: u8, count: usize) {

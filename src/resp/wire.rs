@@ -10,6 +10,7 @@
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -37,6 +38,8 @@ const LINGER_READS_MAX: u64 = 100;
 #[derive(Debug)]
 pub(super) struct BufferedRedisConnection<S> {
     pub(super) stream: S,
+    /// Counts what the stream has [read ahead](super::backlog) while a write was stuck.
+    read_ahead_bytes: Arc<AtomicUsize>,
     pub(super) client: Arc<RedisClientInfo>,
     input: BytesMut,
     pub(super) replies: ReplyBuffer,
@@ -63,9 +66,11 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         client: Arc<RedisClientInfo>,
         memory: ConnectionMemory,
         closes_on_timeout: bool,
+        read_ahead_bytes: Arc<AtomicUsize>,
     ) -> Self {
         Self {
             stream,
+            read_ahead_bytes,
             client,
             input: BytesMut::new(),
             replies: ReplyBuffer::default(),
@@ -193,7 +198,8 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
                     () = self.client.wait_for_abort() => return Err(RedisClientDisconnected),
                     () = async { sleep(STALL_CHECK_INTERVAL).await } => 0,
                 };
-                self.memory.update_slow_client_allowance(bytes, started.elapsed());
+                let received = if bytes == 0 { self.read_ahead_bytes.swap(0, Relaxed) } else { 0 };
+                self.memory.update_slow_client_allowance(bytes + received, started.elapsed());
                 if self.memory.is_slow_and_blocking_others() || WRITE_TIMEOUT <= stalled {
                     tracing::debug!(address = %self.client.address(), "reads too slowly");
                     return Err(RedisClientDisconnected);
@@ -201,7 +207,8 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
                 if 0 < bytes {
                     break;
                 }
-                stalled += STALL_CHECK_INTERVAL;
+                // A client that is still sending its pipeline has not stalled, unless it merely trickles.
+                stalled = if READ_BYTES <= received { Duration::ZERO } else { stalled + STALL_CHECK_INTERVAL };
             }
         }
         self.memory.reserve_replies_or_overdraw(kept);

@@ -11,8 +11,8 @@ use crate::api::problem::Problem;
 
 /// Maximum redirects of one request: leaders may change on the way.
 pub(super) const REDIRECTS_MAX: usize = 3;
-/// Maximum response size. The largest legitimate one is a value.
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Maximum response size: a command may return a whole collection.
+const RESPONSE_BYTES_MAX: usize = 2 << 30;
 
 #[derive(Debug)]
 pub(super) struct ApiResponse {

@@ -59,8 +59,13 @@ pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 << 20;
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 /// Most arguments of a client's call. Entries may have more: 65,535.
 pub const CALL_ARGS_MAX: usize = 1 << 14;
-/// Most bytes of a call's reply. It is written into each entry: replicas of different versions must agree on it.
+/// Most bytes of a call's reply, at the first attempt. It is written into each entry: replicas of different versions
+/// must agree on it.
 pub const REPLY_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
+/// The same for a write that has exceeded that: 64 MiB of strings, and their lengths.
+pub const LARGE_REPLY_BYTES_MAX: usize = 72 << 20;
+/// Bytes at which a page of a streamed reply ends.
+pub const REPLY_PAGE_BYTES: usize = 128 << 10;
 /// Most collection items that a call visits: the shard writes nothing else meanwhile. It is written into each entry,
 /// too.
 pub const VISITS_MAX: usize = 1 << 20;
@@ -165,6 +170,10 @@ pub const EVENT_CHUNK_BYTES: usize = 16 << 10;
 
 /// Largest frame between nodes, header included.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
+/// Largest response between nodes. One that exceeds a frame is sent in parts.
+pub const PEER_RESPONSE_BYTES_MAX: usize = 512 << 20;
+/// Most such responses that a node holds, encoded, at the same time.
+pub const LARGE_RESPONSES_MAX: usize = 2;
 /// Most bytes of entries in one AppendEntries request, unless a single entry is larger.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
 /// Most frames awaiting a reply on one connection.

@@ -76,7 +76,8 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> ml
 
 pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<RedisReply, Failure> {
     let has_all_types = ReleaseVersion::V0_3 <= running.stage.borrow().release();
-    LuaToRedisReplyConverter { running, has_all_types, bytes_left: limits::REPLY_BYTES_MAX }.convert(value, DEPTH_MAX)
+    let bytes_left = limits::REPLY_BYTES_MAX.max(running.stage.borrow().reply_bytes_max());
+    LuaToRedisReplyConverter { running, has_all_types, bytes_left }.convert(value, DEPTH_MAX)
 }
 
 /// A reply being built. A shared table is counted once per reference.

@@ -137,6 +137,9 @@ pub enum InflightLimitKind {
     /// Requests that wait for a key to change.
     #[error("{} requests are already waiting for keys to change", limits::KEY_WAITS_MAX)]
     KeyWaits,
+    /// Writes with large replies, at the node that the client reached.
+    #[error("too many large replies are being built, or have not been read")]
+    LargeReplies,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -54,7 +54,7 @@ impl From<ReadConfirmError> for ShardReadError {
 
 /// What a lookup found. It promises nothing yet: that is for whoever confirmed the state. The inner error is the
 /// deadline of a key that is still in the state but expired by the leader's clock: the state's time must advance first.
-type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
+pub(crate) type UnconfirmedReadResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
 
 /// What a read looks for: one or more reads of one shard.
 pub(crate) trait ReadQuery: Send + Sync {
@@ -141,7 +141,11 @@ impl ReadQuery for Vec<RedisCall> {
         };
         let Ok(Ok((_, outputs))) = &quick else { return quick };
         if outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits)) {
-            return Box::pin(shard.run_slow_read(self[0].clone(), stamp, context, deadline)).await;
+            let call = self[0].clone();
+            let slow = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
+                run_read_commands(header, state, &[call], stamp, context)
+            });
+            return Box::pin(slow).await;
         }
         quick
     }
@@ -233,14 +237,13 @@ impl Shard {
         Ok(found.expect("what exists now is not due"))
     }
 
-    /// Runs a slow call on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
-    async fn run_slow_read(
+    /// Runs a slow read on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
+    pub(super) async fn read_in_background<T: Send + 'static>(
         &self,
-        call: RedisCall,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
-        context: CommandLimitsAndSeed,
         deadline: Instant,
-    ) -> UnconfirmedReadResult<Vec<RedisReply>> {
+        read: impl FnOnce(ResponseHeader, &ShardStateMachine, Option<LogTime>) -> UnconfirmedReadResult<T> + Send + 'static,
+    ) -> UnconfirmedReadResult<T> {
         let permit = Arc::clone(&self.inner.long_reads).acquire_owned();
         let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, permit).await else {
             return Err(ShardReadError::Overloaded);
@@ -253,7 +256,7 @@ impl Shard {
         let running = self.inner.replica.blocking_thread().run(move || {
             // Held here because the work continues if the client disconnects.
             let _permit = permit;
-            Ok::<_, io::Error>(run_read_commands(header, &view, &[call], stamp, context))
+            Ok::<_, io::Error>(read(header, &view, stamp))
         });
         running.await.expect("a panic in a read is one of its request")
     }

@@ -1,5 +1,6 @@
 //! Requests that peers have forwarded.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +9,8 @@ use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{CALLS, RedisCall};
 use steadfast_state::entry::request::WriteRequest;
-use tokio::time::Instant;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
 use super::forward::layouts::decode_scan_request;
@@ -18,8 +20,9 @@ use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
 use super::resend::{OutcomeQuery, TaggedWrite};
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
-use crate::node::api::ReadConsistency;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
+use crate::node::elapsed_ms;
+use crate::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
@@ -133,6 +136,31 @@ impl RequestRouter {
                 ServeAttemptError::Retry(leader.filter(|node| *node != shard.replica_id().node()))
             }
         });
-        forward::encode_response(request, &verdict)
+        if let Some(response) = forward::encode_response_within(request, &verdict, BODY_BYTES_MAX) {
+            return response;
+        }
+        // Until it is encoded, a large response shares its strings with the data.
+        let started = Instant::now();
+        let turn = Box::pin(timeout_at(deadline, Arc::clone(&self.large_responses).acquire_owned())).await;
+        if let Ok(Ok(permit)) = turn
+            && let Some(bytes) = forward::encode_response_within(request, &verdict, limits::PEER_RESPONSE_BYTES_MAX)
+        {
+            return Bytes::from_owner(LargeResponse { bytes, _permit: permit });
+        }
+        // Not a refusal: a write has been applied.
+        let lost = UnknownOutcomeCause::Deadline { shard: group.shard, waited_ms: elapsed_ms(started) };
+        forward::encode_response(request, &Err(lost.into()))
+    }
+}
+
+/// Keeps its permit until its last part is sent.
+struct LargeResponse {
+    bytes: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for LargeResponse {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }

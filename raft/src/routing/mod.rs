@@ -5,9 +5,11 @@
 
 use std::sync::Arc;
 
+use steadfast_codec::limits;
 use steadfast_codec::types::{ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::leader::RemoteLeaders;
@@ -38,12 +40,15 @@ pub(crate) struct RequestRouter {
     leaders: Arc<LeaderBalancer>,
     remote_leaders: RemoteLeaders,
     pending_writes: PendingWrites,
+    /// A permit for each response to a peer that exceeds a frame.
+    large_responses: Arc<Semaphore>,
 }
 
 impl RequestRouter {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
+        let large_responses = Arc::new(Semaphore::new(limits::LARGE_RESPONSES_MAX));
         let pending_writes = PendingWrites::new(ctx.directory.current_boot());
-        Self { ctx, replicas, leaders, remote_leaders: RemoteLeaders::default(), pending_writes }
+        Self { ctx, replicas, leaders, remote_leaders: RemoteLeaders::default(), pending_writes, large_responses }
     }
 
     /// Waits until this node's map is at least what the meta shard had when this was called.

@@ -252,7 +252,7 @@ impl RequestRouter {
     }
 }
 
-async fn read_shard<Q: ReadQuery>(
+pub(crate) async fn read_shard<Q: ReadQuery>(
     shard: &Shard,
     query: &Q,
     consistency: ReadConsistency,
@@ -292,7 +292,7 @@ async fn scan_shard(
 }
 
 /// Adds the time in transit to a stale response's age, and refuses it if that is too much.
-fn add_transit_to_staleness<T>(
+pub(crate) fn add_transit_to_staleness<T>(
     response: &mut ShardResponse<T>,
     transit: Duration,
     consistency: ReadConsistency,

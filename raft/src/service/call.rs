@@ -123,7 +123,7 @@ impl Node {
     ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
         if calls.iter().any(RedisCall::is_write) {
             let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
-            let response = self.write(&mut batch, deadline).await;
+            let response = self.write_calls(&mut batch, deadline).await;
             calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
             return Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")));
         }
@@ -154,7 +154,7 @@ impl Node {
     ) -> Result<Option<Vec<RedisReply>>, RequestError> {
         let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
         let mut batch = WriteRequest::batch(watched, calls, options);
-        Ok(self.write(&mut batch, deadline).await?.body.into_call_replies())
+        Ok(self.write_calls(&mut batch, deadline).await?.body.into_call_replies())
     }
 
     /// Returns the version of Redis that clients are told.

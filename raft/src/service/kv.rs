@@ -39,7 +39,7 @@ impl Node {
     }
 
     /// Runs a request, which may be lent, on the shard of its keys. Of a batch's options, the caller sets only
-    /// `is_transaction`: the others are filled in here.
+    /// `is_transaction`, and a higher limit on replies: the others are filled in here.
     ///
     /// # Panics
     ///
@@ -63,7 +63,9 @@ impl Node {
         })?;
         if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
+            let output_bytes_max = options.output_bytes_max;
             *options = BatchExecutionContext { is_transaction, script_rights, ..self.new_batch_context() };
+            options.output_bytes_max = options.output_bytes_max.max(output_bytes_max);
             // The log would not have these, and a leader must not run scripts by other rules than it logs.
             if options.release < ReleaseVersion::V0_3 {
                 options.is_transaction = false;

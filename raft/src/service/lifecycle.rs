@@ -10,6 +10,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::large_replies::LargeReplyTurns;
 use super::pubsub::PubSubBroker;
 use super::scripts::ScriptCache;
 use super::views::CollectionViewStore;
@@ -187,6 +188,7 @@ impl NodeInner {
             feed,
             scripts: ScriptCache::default(),
             views: CollectionViewStore::new(ctx(), replicas()),
+            large_replies: LargeReplyTurns::default(),
             writer: Mutex::default(),
         }
     }

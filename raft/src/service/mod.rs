@@ -10,6 +10,7 @@ pub mod call;
 pub mod cursors;
 pub(crate) mod dispatch;
 pub(crate) mod kv;
+pub mod large_replies;
 pub(crate) mod lifecycle;
 pub mod pubsub;
 pub(crate) mod scan;
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex};
 
 use steadfast_codec::types::ClusterId;
 
+use self::large_replies::LargeReplyTurns;
 use self::lifecycle::WalWriterHandle;
 use self::pubsub::PubSubBroker;
 use self::scripts::ScriptCache;
@@ -63,6 +65,7 @@ pub(crate) struct NodeInner {
     pub(crate) channels: PubSubBroker,
     pub(crate) scripts: ScriptCache,
     pub(crate) views: CollectionViewStore,
+    pub(crate) large_replies: LargeReplyTurns,
     pub(crate) writer: Mutex<Option<WalWriterHandle>>,
 }
 

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use steadfast_codec::types::Database;
 
 use futures_util::future::join_all;
+use steadfast_state::commands::paged::ReplyPart;
+use steadfast_state::entry::call::RedisReply;
+use steadfast_state::failure::FailureKind;
 
 use super::*;
 use crate::node::api::KeyScanRangeAndLimits;
@@ -232,5 +235,49 @@ fn open_collection_views_are_refused_beyond_a_memory_budget() {
         assert_eq!(open_view(&hosts[0]).await.unwrap_err(), CollectionViewError::Overloaded);
         drop(first);
         assert!(open_view(&hosts[0]).await.unwrap().is_some());
+    });
+}
+
+#[test]
+fn large_replies_reach_leaders_followers_and_nodes_without_a_replica() {
+    with_hosts(4, |hosts, _fabric| async move {
+        bootstrap_with_shards(&hosts, 1).await;
+        let value = Bytes::from(vec![0xff; 100_000]);
+        run_command(&hosts[0], "SET", [QUEUE, value.clone()]).await;
+        let whole = vec![RedisReply::Bytes(value); 90];
+        for SimHost { node, .. } in &hosts {
+            let mget = node.parse_call(Database::ZERO, b"MGET", vec![QUEUE; 90]).unwrap();
+            let logged = node.exec_transaction(Vec::new(), vec![mget.clone()], test_deadline()).await.unwrap();
+            assert!(logged == Some(vec![RedisReply::List(whole.clone())]));
+            let opened = node.stream_reply(mget, ReadConsistency::Linearizable, test_deadline()).await.unwrap();
+            assert_eq!(node.inner.views.view_count() == 1, node.inner.replicas.get(SHARD).is_some());
+            let (mut stream, mut parts) = (opened.body, Vec::new());
+            while let page @ [_, ..] = &stream.next_page().await.unwrap()[..] {
+                parts.extend_from_slice(page);
+            }
+            assert_eq!((parts.len(), parts.pop()), (92, Some(ReplyPart::End)));
+            assert!(parts.into_iter().skip(1).eq(whole.iter().cloned().map(ReplyPart::Whole)));
+        }
+    });
+}
+
+#[test]
+fn streamed_replies_share_the_memory_of_an_unchanged_value() {
+    with_hosts(0, |_, fabric| async move {
+        let odd = SimHostOptions { memory_bytes_max: Some(600_000), ..SimHostOptions::default() };
+        let hosts = [start_fresh_host(&fabric, 0, odd).await];
+        bootstrap_with_shards(&hosts, 1).await;
+        push_list_items(&hosts[0]).await;
+        let node = &hosts[0].node;
+        let lrange = node.parse_call(Database::ZERO, b"LRANGE", vec![QUEUE, "0".into(), "-1".into()]).unwrap();
+        let open = || node.stream_reply(lrange.clone(), ReadConsistency::Linearizable, test_deadline());
+        let mut streams = Vec::new();
+        for _ in 0..2 {
+            streams.extend(join_all((0..5).map(|_| open())).await.into_iter().map(Result::unwrap));
+            run_command(&hosts[0], "LPOP", [QUEUE]).await;
+        }
+        assert_eq!(open().await.unwrap_err().kind(), FailureKind::TryAgain);
+        drop(streams);
+        assert!(open().await.is_ok());
     });
 }

@@ -16,6 +16,8 @@
 //! | 129      | acceptor | a refusal: reason `u8`, text                             |
 //! | 130      | either   | goodbye: why the connection ends, see [`super::refusal`] |
 //! | 131      | acceptor | go away: send no more requests; earlier ones complete    |
+//! | 132      | acceptor | an answer of `u32` bytes follows, see [`super::parts`]   |
+//! | 133      | acceptor | its next bytes                                           |
 //!
 //! Outgoing frames are coalesced into as few writes as possible.
 
@@ -38,6 +40,9 @@ pub(super) const REFUSED: u8 = 129;
 pub(super) const GOODBYE: u8 = 130;
 /// Sent by an acceptor that is shutting down, to stop new requests.
 pub(super) const GO_AWAY: u8 = 131;
+/// Announces a response that exceeds a frame. Since release 0.3.
+pub(super) const LARGE_RESPONSE: u8 = 132;
+pub(super) const RESPONSE_PART: u8 = 133;
 
 /// Bodies up to this size are copied out of the receive buffer: an entry that stays in memory must not pin the frames
 /// that arrived with it.

@@ -26,6 +26,7 @@ use super::hello::{
     self, ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage,
 };
 use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_disconnect_maybe_stop_node};
+use super::parts::ResponseSplitter;
 use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::{IncomingPeerRequest, PeerTransportInner};
@@ -212,6 +213,7 @@ async fn serve_inbound(
         newest,
         reader: PeerFrameReader::new(stream.reader),
         outgoing: FrameWriteBuffer::default(),
+        large: ResponseSplitter::default(),
         running: FuturesUnordered::new(),
         running_bytes: 0,
         last_heard: Instant::now(),
@@ -244,6 +246,7 @@ struct InboundPeerConnection<'a> {
     newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
+    large: ResponseSplitter,
     /// Requests in progress.
     running: FuturesUnordered<BoxFuture<'static, CompletedPeerRequest>>,
     /// Bytes of their bodies.
@@ -272,7 +275,8 @@ impl InboundPeerConnection<'_> {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while self.can_start_request() && self.start_next_request().await? {}
-            if self.receive_state == InboundDrainPhase::Done && self.running.is_empty() && self.outgoing.is_empty() {
+            let is_all_sent = self.outgoing.is_empty() && self.large.is_empty();
+            if self.receive_state == InboundDrainPhase::Done && self.running.is_empty() && is_all_sent {
                 return Err(DisconnectReason::Drained);
             }
             let listens = self.can_start_request() && self.receive_state != InboundDrainPhase::Done;
@@ -288,6 +292,9 @@ impl InboundPeerConnection<'_> {
                     self.queue_completed_responses(done);
                 }
                 read = self.reader.fill_buffer(), if listens => self.on_read(read)?,
+                () = std::future::ready(()), if self.outgoing.is_empty() && !self.large.is_empty() => {
+                    self.outgoing.push(self.large.next_frame().expect("there is one"));
+                }
             }
         }
     }
@@ -408,8 +415,8 @@ impl InboundPeerConnection<'_> {
             Ok(body) => (RESPONSE, body),
             Err(refused) => (REFUSED, refused.encode()),
         };
-        assert!(body.len() <= BODY_BYTES_MAX, "answers are bounded by those who make them");
-        self.outgoing.push(PeerFrame { kind, group, correlation, body });
+        let frame = PeerFrame { kind, group, correlation, body };
+        if frame.body.len() <= BODY_BYTES_MAX { self.outgoing.push(frame) } else { self.large.push(frame) }
     }
 
     fn check_not_superseded(&mut self) -> Result<(), DisconnectReason> {

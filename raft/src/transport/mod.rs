@@ -67,6 +67,7 @@ pub mod hello;
 mod inbound;
 mod non_member;
 mod outbound;
+mod parts;
 pub mod peer_state;
 #[cfg(test)]
 mod tests;

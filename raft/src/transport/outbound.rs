@@ -14,9 +14,12 @@ use super::PeerTransportInner;
 use super::closing::{DisconnectReason, send_goodbye};
 use super::connect::{self, AuthenticatedStream, PeerConnectError};
 use super::exchange::{self, PeerStatusMessage};
-use super::frame::{FrameWriteBuffer, GO_AWAY, GOODBYE, PeerFrameReader, PeerRequestKind};
+use super::frame::{
+    FrameWriteBuffer, GO_AWAY, GOODBYE, LARGE_RESPONSE, PeerFrameReader, PeerRequestKind, RESPONSE_PART,
+};
 use super::hello::{ClusterAndNodeId, ConnectionPurpose};
 use super::link::{PeerLink, PendingPeerResponse};
+use super::parts::ResponseJoiner;
 use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use crate::sys::net::PeerAddress;
@@ -114,6 +117,7 @@ pub(super) async fn serve_outbound(
         newest: peer.newest.subscribe(),
         reader: PeerFrameReader::new(stream.reader),
         outgoing: FrameWriteBuffer::default(),
+        large: ResponseJoiner::default(),
         last_heard: Instant::now(),
         exchange: None,
         exchange_sent_at: Instant::now(),
@@ -136,6 +140,7 @@ struct OutboundPeerConnection<'a> {
     newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
+    large: ResponseJoiner,
     last_heard: Instant,
     /// The pending response to the last exchange.
     exchange: Option<PendingPeerResponse>,
@@ -200,6 +205,11 @@ impl OutboundPeerConnection<'_> {
                 GO_AWAY => {
                     self.link.stop_accepting_requests();
                     self.send_state = self.send_state.max(OutboundDrainPhase::Last);
+                }
+                LARGE_RESPONSE | RESPONSE_PART => {
+                    if let Some(response) = self.large.add(frame)? {
+                        self.link.deliver_response(response)?;
+                    }
                 }
                 _answer => self.link.deliver_response(frame)?,
             }

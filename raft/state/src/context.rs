@@ -12,6 +12,10 @@ use crate::entry::call::RedisReply;
 use crate::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode};
 use crate::failure::Failure;
 use crate::limit;
+use crate::values::sequence::COPIED_BYTES_MAX;
+
+/// Estimated memory of a part of a reply, or of an item being visited, besides its bytes.
+const PART_MEMORY_BYTES: usize = 64;
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +39,14 @@ impl CommandLimitsAndSeed {
         Self { visits_max: limits::QUICK_VISITS_MAX, built_bytes_max: limits::QUICK_BYTES_MAX, ..self }
     }
 
+    /// Returns the limits of a [paged](crate::commands::paged) read that may build this much.
+    pub fn for_paged_read(memory_bytes_max: usize, seed: u64) -> Self {
+        let visits_max = limits::VISITS_MAX.max(memory_bytes_max / PART_MEMORY_BYTES);
+        Self { reply_bytes_max: memory_bytes_max, visits_max, ..Self::with_default_limits(seed) }
+    }
+
     pub(crate) fn reply_budget(self) -> ReplyBudget {
-        ReplyBudget { left: self.reply_bytes_max, left_to_build: self.built_bytes_max }
+        ReplyBudget { left: self.reply_bytes_max, left_to_build: self.built_bytes_max, counts_memory: false }
     }
 
     /// Returns the inputs of a request's first command.
@@ -141,6 +151,8 @@ impl ItemVisitBudget<'_> {
 pub(crate) struct ReplyBudget {
     left: usize,
     left_to_build: usize,
+    /// Whether it bounds the reply's own memory instead of its length: long strings are shared with the data.
+    pub(crate) counts_memory: bool,
 }
 
 impl ReplyBudget {
@@ -151,6 +163,7 @@ impl ReplyBudget {
     }
 
     pub(crate) fn charge_bytes(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
+        let bytes = if self.counts_memory { bytes.min(COPIED_BYTES_MAX) + PART_MEMORY_BYTES } else { bytes };
         let too_large = || Failure::limit_exceeded(format!("the answer would be too large; {instead}"));
         self.left = self.left.checked_sub(bytes).ok_or_else(too_large)?;
         self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::TOO_MANY_VISITS)?;

@@ -9,8 +9,29 @@ pub(crate) const TOO_MANY_VISITS: Failure = Failure::from_static(
     FailureKind::TooManyVisits,
     "this command would look at too many items at once; nothing was changed",
 );
+/// A read found a string that is too long to be returned at once.
+pub(crate) const STRING_REPLY_TOO_LARGE: Failure =
+    Failure::from_static(FailureKind::Limit, "the answer would be too large; read it in parts with GETRANGE");
+/// What the errors about the size of a reply say, in every release. Their kind does not travel between nodes.
+const TOO_LARGE_PHRASES: [&str; 3] =
+    ["the answer would be too large", "are too large together", "the answer of the script is too large"];
 /// A payload of `RESTORE` has an item that is too large, or is malformed.
 pub(crate) const BAD_RESTORE_PAYLOAD: Failure = Failure::from_static(FailureKind::Limit, "Bad data format");
+
+impl RedisReply {
+    /// Whether a command or its transaction changed nothing, because its reply would have exceeded the limit.
+    pub fn is_too_large(&self) -> bool {
+        self.failure().is_some_and(|failure| {
+            matches!(failure.kind(), FailureKind::Limit | FailureKind::Generic | FailureKind::RolledBack)
+                && TOO_LARGE_PHRASES.iter().any(|phrase| failure.message().contains(phrase))
+        })
+    }
+
+    /// Whether a read exceeded a limit that is higher for a [paged](crate::commands::paged) one.
+    pub fn needs_paged_read(&self) -> bool {
+        self.is_too_large() || self.failure().is_some_and(|failure| failure.message() == TOO_MANY_VISITS.message())
+    }
+}
 
 /// Returns the limit that a call exceeded, if `output` says so.
 pub fn as_limit_failure(output: &RedisReply) -> Option<&Failure> {

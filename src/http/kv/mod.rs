@@ -26,6 +26,7 @@ mod lease;
 pub(super) mod ops;
 mod request;
 mod response;
+mod stream;
 mod txn;
 mod wait;
 
@@ -149,7 +150,12 @@ pub(super) async fn handle_command(
     let wanted = if call.is_write() { ReadOrWrite::Write } else { ReadOrWrite::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {
-        match node.run_calls(&mut vec![call], asked.consistency, deadline).await {
+        let mut calls = vec![call];
+        match node.run_calls(&mut calls, asked.consistency, deadline).await {
+            Ok(answered) if !calls[0].is_write() && answered.body[0].needs_paged_read() => {
+                let streamed = Box::pin(node.stream_reply(calls.remove(0), asked.consistency, deadline)).await;
+                Ok(response::streamed_command_response(streamed, &answered.header))
+            }
             Ok(answered) => Ok(response::command_response(&answered)),
             Err(error) => error_or_redirect(&error, wanted, node, uri),
         }

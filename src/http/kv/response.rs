@@ -25,11 +25,14 @@ use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ResponseHeader, ShardResponse, ValueOrType,
 };
 use steadfast_raft::service::blocking::GetOrLeaseResult;
+use steadfast_raft::service::large_replies::ReplyStream;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
+use steadfast_state::failure::{Failure, FailureKind};
 
 use super::condition::ReadPreconditions;
+use super::stream::streamed_answer;
 use super::{command, txn};
 use crate::http::problem::{self, ErrorCode};
 
@@ -188,6 +191,24 @@ pub(super) fn command_response(answer: &ShardResponse<Vec<RedisReply>>) -> Respo
             response
         }
         Err(problem) => render_shard_problem(&problem, &answer.header),
+    }
+}
+
+/// `first` describes the attempt that found the reply too large.
+pub(super) fn streamed_command_response(
+    answer: Result<ShardResponse<ReplyStream>, Failure>,
+    first: &ResponseHeader,
+) -> Response {
+    match answer {
+        Ok(ShardResponse { header, guarantee, body, .. }) => {
+            let mut response = build_response(StatusCode::OK, streamed_answer(body), &header, guarantee);
+            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            response
+        }
+        Err(why) if why.kind() == FailureKind::TryAgain => {
+            render_shard_problem(&ErrorCode::Overloaded.with_detail(why.message()), first)
+        }
+        Err(why) => render_shard_problem(&ErrorCode::CommandFailed.with_detail(why.to_string()), first),
     }
 }
 

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
 use crate::resp::reply::{count_reply, request_error_reply, text_reply};
 
-/// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
+/// Most keys that `KEYS` collects and sorts, and their bytes. More are [streamed](crate::resp::stream).
 const KEYS_MAX: usize = 100_000;
-const KEYS_BYTES_MAX: usize = 16 << 20;
+const KEYS_BYTES_MAX: usize = limits::REPLY_BYTES_MAX;
 
 pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
@@ -69,7 +69,11 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
         }
         keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
     });
-    if walked.await? { Ok(sorted_keys_reply(keys)) } else { Err("too many keys match; use SCAN".into()) }
+    if walked.await? {
+        Ok(sorted_keys_reply(keys))
+    } else {
+        Err(Failure::limit_exceeded("the answer would be too large; use SCAN"))
+    }
 }
 
 pub(super) async fn count_in_slot(node: &Node, db: Database, slot: Slot) -> RespHandlerResult {

@@ -134,13 +134,17 @@ fn replies_beyond_the_client_budget_are_sent_in_parts() {
         client.expect_bytes(&[b"*3\r\n", &large[..], &large[..], b"$-1\r\n"].concat()).await;
         assert_eq!(client.run_inline("GET none").await, "$-1");
         assert_eq!(port.capacity.held_bytes(), 0);
-        // One answer is held as a whole.
+        // What exceeds the client's budget is streamed.
         let keys: Vec<_> = (0..100).map(|n| format!("k{n}")).collect();
         for key in &keys {
             assert_eq!(client.run_inline(&format!("SETRANGE {key} 1000000 v")).await, ":1000001");
         }
-        let many = format!("MGET {}", keys.join(" "));
-        let refused = "-ERR the answer would be too large; ask for fewer keys at once $-1";
-        assert_eq!(client.run_inline(&[&many, "\r\nGET none"].concat()).await, refused);
+        client.send(format!("MGET {}\r\nGET none\r\n", keys.join(" "))).await;
+        client.expect_bytes(b"*100\r\n").await;
+        let value = [&b"$1000001\r\n"[..], &vec![0; 1_000_000], b"v\r\n"].concat();
+        for _ in 0..100 {
+            client.expect_bytes(&value).await;
+        }
+        client.expect_bytes(b"$-1\r\n").await;
     });
 }

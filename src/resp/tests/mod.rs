@@ -29,6 +29,7 @@ mod access;
 mod channels;
 mod commands;
 mod keyspace;
+mod large_replies;
 mod many_clients;
 mod memory;
 mod monitor;

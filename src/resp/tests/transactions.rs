@@ -45,7 +45,8 @@ fn exceeding_a_limit_rolls_back_the_transaction() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
         client.run_encoded(&encode_command(&["RPUSH", "list", &"v".repeat(1 << 20)]).repeat(5)).await;
-        for over_limit in ["LRANGE list 0 -1", &format!("PUBLISH {} news", "c".repeat(2_000))] {
+        let all_many_times = "LRANGE list 0 -1\r\n".repeat(15) + "LRANGE list 0 -1";
+        for over_limit in [&all_many_times, &format!("PUBLISH {} news", "c".repeat(2_000))] {
             let replies = client.run_inline(&format!("MULTI\r\n{over_limit}\r\nDEL list\r\nEXEC\r\nLLEN list")).await;
             assert!(replies.contains("-EXECABORT") && replies.ends_with(":5"), "{replies}");
         }

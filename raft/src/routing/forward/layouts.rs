@@ -59,7 +59,7 @@ layout!(enum RequestRefusal, "refusal" {
     13 => KeyFull { node, bytes_max },
     14 => OverLimit(violation),
 } except Forbidden);
-layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits });
+layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 5 => LargeReplies });
 
 layout!(enum UnknownOutcomeCause, "doubt" {
     1 => Deadline { shard, waited_ms },

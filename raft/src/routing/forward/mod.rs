@@ -38,7 +38,7 @@ pub(super) mod layouts;
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, MILLIS32};
 
 use self::layouts::LEADER;
@@ -99,6 +99,22 @@ pub(super) fn decode_request_header(input: &mut Bytes) -> Result<Duration, Decod
 }
 
 pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptResult<R::Response>) -> Bytes {
+    response_encoder(request, verdict).to_bytes()
+}
+
+/// Returns `None` if it takes more than `bytes_max`.
+pub(super) fn encode_response_within<R: ShardRequest>(
+    request: &R,
+    verdict: &AttemptResult<R::Response>,
+    bytes_max: usize,
+) -> Option<Bytes> {
+    let encoder = response_encoder(request, verdict);
+    let mut out = BytesMut::with_capacity(Some(encoder.encoded_len()).filter(|bytes| *bytes <= bytes_max)?);
+    encoder.put(&mut out);
+    Some(out.freeze())
+}
+
+fn response_encoder<'a, R: ShardRequest>(request: &'a R, verdict: &'a AttemptResult<R::Response>) -> impl Encode {
     struct ForwardedResultEncoder<'a, R: ShardRequest>(&'a R, &'a AttemptResult<R::Response>);
     impl<R: ShardRequest> Encode for ForwardedResultEncoder<'_, R> {
         fn put(&self, out: &mut impl ByteSink) {
@@ -109,7 +125,7 @@ pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptRes
             }
         }
     }
-    ForwardedResultEncoder(request, verdict).to_bytes()
+    ForwardedResultEncoder(request, verdict)
 }
 
 fn encode_error(error: &ServeAttemptError, out: &mut impl ByteSink) {

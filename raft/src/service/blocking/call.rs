@@ -183,9 +183,16 @@ impl BlockingCall {
     async fn try_pop(&mut self, call: RedisCall) -> Result<Option<RedisReply>, RequestError> {
         let started = Instant::now();
         let deadline = started + self.queues.timeout;
-        let answered = self.node.run_calls(&mut vec![call], ReadConsistency::default(), deadline).await;
+        let mut calls = vec![call];
+        let mut answered =
+            self.node.run_calls(&mut calls, ReadConsistency::default(), deadline).await.map(|it| it.body);
+        if !calls[0].is_write() && answered.as_ref().is_ok_and(|replies| replies.iter().any(RedisReply::is_too_large)) {
+            // A single large entry of a stream: the log allows a larger reply.
+            let logged = Box::pin(self.node.exec_transaction(Vec::new(), calls, deadline)).await;
+            answered = logged.map(Option::unwrap_or_default);
+        }
         self.execution_time += started.elapsed();
-        let response = answered?.body.into_iter().next();
+        let response = answered?.into_iter().next();
         Ok(response.filter(|response| *response != RedisReply::Nil))
     }
 }

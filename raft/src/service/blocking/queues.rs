@@ -394,6 +394,7 @@ async fn count_available(node: &Node, awaited: &BlockingKeyAndProbe) -> Option<u
             Some(RedisReply::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.
             Some(RedisReply::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
+            Some(reply) if reply.is_too_large() => Some(usize::MAX),
             // The key holds another type: nothing to pop.
             Some(RedisReply::Failed(_) | RedisReply::Nil) | None => Some(0),
             // A read consumes nothing, so wake all.

@@ -140,6 +140,7 @@ fn echo_callbacks(
                         asked.lock().unwrap().push("built".into());
                         return Ok(vec![0; 1 << 20].into());
                     }
+                    b"huge" => return Ok(vec![7; 9 << 20].into()),
                     b"no" => return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "not now")),
                     _ => {}
                 }

@@ -432,3 +432,16 @@ async fn frame_stays_pending_until_the_stream_is_flushed() {
     assert!(timeout(Duration::from_secs(1), outgoing.flush(&mut buffered)).await.is_err());
     assert!(!outgoing.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_response_larger_than_a_frame_arrives_whole_and_lets_others_pass() {
+    with_seed(6, async {
+        let fabric = SimNetwork::new(6);
+        let [a, _b] = start_node_pair(&fabric).await;
+        let mut huge = a.request(2, "huge").unwrap();
+        assert_eq!(a.request(2, "small").unwrap().await.unwrap(), "small");
+        assert!(futures_util::poll!(&mut huge).is_pending());
+        assert!(huge.await.unwrap() == vec![7; 9 << 20]);
+    })
+    .await;
+}

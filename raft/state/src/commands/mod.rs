@@ -26,6 +26,7 @@ use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, FailureKind};
+use crate::limit;
 
 pub mod args;
 pub mod bloom;
@@ -36,6 +37,7 @@ pub mod key;
 pub mod list;
 pub mod nulls;
 pub mod number;
+pub mod paged;
 mod permissions;
 pub(crate) mod request;
 pub mod scan;
@@ -495,6 +497,8 @@ pub(crate) fn run_read_calls(
         let view = keyspace.read_view(now, context);
         let steps = usize::try_from(call.string_scan_work_estimate()).unwrap_or(usize::MAX);
         let output = view.visit_budget().charge(steps).map_or_else(RedisReply::from, |()| run_read_call(call, &view));
+        let is_too_long = matches!(&output, RedisReply::Bytes(string) if context.reply_bytes_max < string.len());
+        let output = if is_too_long { limit::STRING_REPLY_TOO_LARGE.into() } else { output };
         (bytes, visited) = (bytes + output.approx_bytes(), visited + view.visited_count());
         let ran_out = output.failed_with(FailureKind::TooManyVisits);
         if (context.reply_bytes_max < bytes || ran_out) && !outputs.is_empty() {
@@ -560,7 +564,7 @@ fn write_or_undo_if_reply_too_big(
     context: CommandLimitsAndSeed,
 ) -> RedisReply {
     if limits::VALUE_BYTES_MAX < context.reply_bytes_max {
-        // A write's reply is at most one value or its budget, so it is never undone.
+        // A write's reply is within its budget, or is one value, which it shares with the data. So it is never undone.
         return run_write_call(call, &mut keyspace.begin_write(changes, context));
     }
     let mut start = keyspace.savepoint(changes);

@@ -253,6 +253,11 @@ impl ScriptScratchKeyspace {
         self.unlogged_context.map_or(0, |context| context.seed)
     }
 
+    /// Returns the limit on the replies of its batch.
+    pub fn reply_bytes_max(&self) -> usize {
+        self.unlogged_context.map_or(0, |context| context.reply_bytes_max)
+    }
+
     pub fn has_brief_time_limit(&self) -> bool {
         self.is_brief
     }

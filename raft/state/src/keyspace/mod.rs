@@ -17,7 +17,8 @@
 //! 9. A missing key may have a lease: the right to store it, conditional on the lease's revision. Any write or delete
 //!    of the key ends the lease.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
+use std::ops::Range;
 use std::sync::Arc;
 
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
@@ -29,6 +30,8 @@ use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededR
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::hash::Hash;
+use crate::values::map::ORDERED_NAMES_MAX;
+use crate::values::range::{ItemForm, ItemRange};
 
 pub mod access_stats;
 pub mod event;
@@ -327,6 +330,7 @@ impl Keyspace {
             now: now.max(self.now),
             latest_overdue_deadline_seen: Cell::new(None),
             visited: Cell::new(0),
+            deferred: None,
             context,
         }
     }
@@ -643,9 +647,27 @@ pub struct KeyspaceReadView<'a> {
     latest_overdue_deadline_seen: Cell<Option<LogTime>>,
     visited: Cell<usize>,
     context: CommandLimitsAndSeed,
+    /// Takes the items of the reply, if that is [paged](crate::commands::paged).
+    deferred: Option<&'a OnceCell<ItemRange>>,
 }
 
-impl KeyspaceReadView<'_> {
+impl<'a> KeyspaceReadView<'a> {
+    pub(crate) fn deferring_items_to(self, deferred: &'a OnceCell<ItemRange>) -> Self {
+        Self { deferred: Some(deferred), ..self }
+    }
+
+    pub(crate) fn is_paged(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    /// Offers to read these items of a key's collection later. If that is accepted, the command returns an empty reply
+    /// of the right kind. A few items are not deferred, since some commands sort them.
+    pub(crate) fn defer_items(&self, key: &Key, indexes: Range<usize>, is_reversed: bool, form: ItemForm) -> bool {
+        let Some(deferred) = self.deferred.filter(|_| ORDERED_NAMES_MAX < indexes.len()) else { return false };
+        let Some(collection) = self.get(key).and_then(StoredKeyValue::as_collection) else { return false };
+        deferred.set(ItemRange { collection: collection.clone(), indexes, is_reversed, form }).is_ok()
+    }
+
     pub(crate) fn now(&self) -> LogTime {
         self.now
     }
@@ -694,7 +716,9 @@ impl KeyspaceReadView<'_> {
     }
 
     pub(crate) fn reply_budget(&self) -> ReplyBudget {
-        self.context.reply_budget()
+        let mut budget = self.context.reply_budget();
+        budget.counts_memory = self.is_paged();
+        budget
     }
 
     pub fn is_empty(&self) -> bool {

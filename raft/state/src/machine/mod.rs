@@ -28,6 +28,7 @@ use std::sync::Arc;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch};
 
 use self::meta::ClusterMap;
+use crate::commands::paged::PagedReply;
 use crate::commands::{self, ReadResultsOrExpiry};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
@@ -123,6 +124,19 @@ impl ShardStateMachine {
             return Err(NotOwner { epoch: self.epoch });
         }
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
+    }
+
+    /// Runs a read whose reply is taken a page at a time. The inner error is that of [`ReadResultsOrExpiry`].
+    pub fn open_reply(
+        &self,
+        call: &RedisCall,
+        now: LogTime,
+        context: CommandLimitsAndSeed,
+    ) -> Result<Result<PagedReply, LogTime>, NotOwner> {
+        if !self.owns_keys(call.keys()) {
+            return Err(NotOwner { epoch: self.epoch });
+        }
+        Ok(PagedReply::open(call, &self.keyspace, now, context))
     }
 
     /// Returns the stored keys of `db` with `prefix`, from `from` upwards, except those that another shard owns. A

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 use crate::values::map::FieldPair;
+use crate::values::range::ItemForm;
 use crate::values::sequence::SequenceItemRef;
 
 const TOO_LARGE_HINT: &str = "read it in parts with HSCAN";
@@ -63,6 +64,9 @@ pub(crate) const HGETALL: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
+            if view.defer_items(&key, 0..hash.map_or(0, |it| it.stored_fields().len()), false, ItemForm::NameAndValue) {
+                return Ok(RedisReply::Map(Vec::new()));
+            }
             let pairs = hash.into_iter().flat_map(|hash| hash.iter()).map(|FieldPair { name, value }| {
                 let name = room.charge_reply(RedisReply::Bytes(name.to_bytes()), TOO_LARGE_HINT)?;
                 Ok((name, room.charge_reply(RedisReply::Bytes(value.to_bytes()), TOO_LARGE_HINT)?))
@@ -79,7 +83,7 @@ pub(crate) const HKEYS: CommandSpec = CommandSpec {
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
-    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.name)),
+    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, ItemForm::Name, |pair| pair.name)),
 };
 
 pub(crate) const HVALS: CommandSpec = CommandSpec {
@@ -89,7 +93,7 @@ pub(crate) const HVALS: CommandSpec = CommandSpec {
     category: AclCategory::Hash,
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
-    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.value)),
+    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, ItemForm::Value, |pair| pair.value)),
 };
 
 pub(crate) const HLEN: CommandSpec = CommandSpec {
@@ -175,11 +179,15 @@ fn value_reply(value: Option<SequenceItemRef<'_>>) -> RedisReply {
 
 fn parse_hkeys_or_hvals(
     args: &mut RedisArgParser<'_>,
+    form: ItemForm,
     part: for<'a> fn(FieldPair<'a>) -> SequenceItemRef<'a>,
 ) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     Ok(Box::new(move |view| {
         let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
+        if view.defer_items(&key, 0..hash.map_or(0, |it| it.stored_fields().len()), false, form) {
+            return Ok(RedisReply::List(Vec::new()));
+        }
         let pairs = hash.into_iter().flat_map(|hash| hash.iter());
         let parts = pairs.map(|pair| room.charge_reply(RedisReply::Bytes(part(pair).to_bytes()), TOO_LARGE_HINT));
         Ok(RedisReply::List(parts.collect::<Result<_, _>>()?))

@@ -7,6 +7,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::list::List;
+use crate::values::range::ItemForm;
 
 pub(crate) const LLEN: CommandSpec = CommandSpec {
     name: "LLEN",
@@ -49,7 +50,11 @@ pub(crate) const LRANGE: CommandSpec = CommandSpec {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         Ok(Box::new(move |view| {
             let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
-            let items = list.into_iter().flat_map(|list| list.range(resolve_index_range(first, last, list.len())));
+            let indexes = list.map_or(0..0, |list| resolve_index_range(first, last, list.len()));
+            if view.defer_items(&key, indexes.clone(), false, ItemForm::Element) {
+                return Ok(RedisReply::List(Vec::new()));
+            }
+            let items = list.into_iter().flat_map(|list| list.range(indexes.clone()));
             let items = items.map(|it| room.charge_reply(RedisReply::Bytes(it.to_bytes()), "ask for fewer items"));
             Ok(RedisReply::List(items.collect::<Result<_, Failure>>()?))
         }))

@@ -5,6 +5,7 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec, scan};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
+use crate::values::range::ItemForm;
 use crate::values::set::Set;
 
 pub(crate) const SISMEMBER: CommandSpec = CommandSpec {
@@ -67,6 +68,9 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let (set, mut room) = (view.get_typed::<Set>(&key)?, view.reply_budget());
+            if view.defer_items(&key, 0..set.map_or(0, |set| set.len()), false, ItemForm::Name) {
+                return Ok(RedisReply::Set(Vec::new()));
+            }
             let members = set
                 .into_iter()
                 .flat_map(|set| set.iter())

@@ -6,6 +6,7 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
+use crate::values::range::ItemForm;
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, TOO_LARGE_HINT};
 
@@ -55,13 +56,15 @@ fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCom
         if count == Some(0) {
             return Ok(RedisReply::Nil);
         }
-        let (mut places, mut room) = (stream.range_of_ids(&ids), view.reply_budget());
+        let (places, mut room) = (stream.range_of_ids(&ids), view.reply_budget());
         let count = count.unwrap_or(usize::MAX).min(places.len());
+        let places = if reversed { places.end - count..places.end } else { places.start..places.start + count };
+        if view.defer_items(&key, places.clone(), reversed, ItemForm::StreamEntry) {
+            return Ok(RedisReply::List(Vec::new()));
+        }
         if !reversed {
-            places.end = places.start + count;
             return Stream::entries_reply(stream.entries(places), &mut room);
         }
-        places.start = places.end - count;
         let entries = stream.entries(places).map(|it| room.charge_reply(it.to_reply(), TOO_LARGE_HINT));
         let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
         entries.reverse();

@@ -76,7 +76,9 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
-            let mut room = limits::SCAN_PAGE_BYTES_MAX;
+            // The values are shared, not copied.
+            let room = limits::REPLY_BYTES_MAX.max(view.reply_budget().remaining_bytes());
+            let mut room = if view.is_paged() { usize::MAX } else { room };
             let values = keys.iter().map(|key| {
                 let value = view.get(key).and_then(StoredKeyValue::as_string);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());

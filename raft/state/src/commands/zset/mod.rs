@@ -20,7 +20,7 @@ pub mod range;
 
 const TOO_LARGE_HINT: &str = "ask for fewer members at once";
 
-fn score_to_reply(score: f64) -> RedisReply {
+pub(super) fn score_to_reply(score: f64) -> RedisReply {
     RedisReply::Number(format_float(score))
 }
 

@@ -13,6 +13,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
+use crate::values::range::ItemForm;
 use crate::values::zset::SortedSet;
 
 pub(crate) const ZRANGE: CommandSpec = CommandSpec {
@@ -247,7 +248,10 @@ fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<Rea
     let asked = ZrangeArgs::parse(args, form)?;
     Ok(Box::new(move |view| {
         let set = view.get_typed::<SortedSet>(&key)?;
-        let members = set.into_iter().flat_map(|set| set.range(asked.selected_ranks(set)));
+        let ranks = set.map_or(0..0, |set| asked.selected_ranks(set));
+        let form = if asked.with_scores { ItemForm::MemberAndScore } else { ItemForm::Member };
+        let set = set.filter(|_| !view.defer_items(&key, ranks.clone(), asked.reversed, form));
+        let members = set.into_iter().flat_map(|set| set.range(ranks.clone()));
         if !asked.reversed {
             return members_reply(members, asked.with_scores, view.reply_budget());
         }

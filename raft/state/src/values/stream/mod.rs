@@ -89,7 +89,7 @@ impl StreamMetadata {
 }
 
 impl<'a> StreamEntry<'a> {
-    fn from_record(record: SequenceItemRef<'a>) -> Self {
+    pub(crate) fn from_record(record: SequenceItemRef<'a>) -> Self {
         Self { id: StreamEntryId::decode_leading_bytes(&record.bytes()[1..]), record }
     }
 

@@ -1,0 +1,102 @@
+//! Reads whose replies are too large to be returned at once. They run on a view of the state, off the runtime.
+
+use bytes::Bytes;
+use rand::RngExt as _;
+use steadfast_codec::types::{Database, LogTime, Slot, SlotMapEpoch};
+use steadfast_codec::{ConvertingCodec, DecodeError, LIST32, layout};
+use steadfast_state::commands::glob::glob_matches;
+use steadfast_state::commands::paged::PagedReply;
+use steadfast_state::context::CommandLimitsAndSeed;
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::machine::ShardStateMachine;
+use tokio::time::Instant;
+
+use crate::replica::Shard;
+use crate::replica::lookup::{ReadQuery, ShardReadError, UnconfirmedReadResult};
+use crate::sys::runtime;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PagedQuery {
+    Call(RedisCall),
+    /// The keys that have one of these disjoint prefixes, and match the pattern.
+    Keys {
+        db: Database,
+        prefixes: Vec<Bytes>,
+        pattern: Bytes,
+    },
+}
+
+const DATABASE: ConvertingCodec<Database, u8> = ConvertingCodec(
+    |db| db.number(),
+    |number| Database::new(number).ok_or(DecodeError::OutOfBounds { what: "database" }),
+);
+
+layout!(enum PagedQuery, "query" { 1 => Call(call), 2 => Keys { db: DATABASE, prefixes: LIST32, pattern } });
+
+/// A query, and the memory that a reply may take if it must be built.
+#[derive(Debug)]
+pub(crate) struct PagedRead {
+    pub(crate) query: PagedQuery,
+    pub(crate) memory_bytes_max: usize,
+}
+
+/// Hits and misses were counted by the read that found the reply too large.
+impl ReadQuery for PagedRead {
+    type Body = PagedReply;
+
+    fn slot(&self) -> Option<Slot> {
+        None
+    }
+
+    async fn look_up(
+        &self,
+        shard: &Shard,
+        stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
+        deadline: Instant,
+    ) -> UnconfirmedReadResult<PagedReply> {
+        let query = self.query.clone();
+        let context = CommandLimitsAndSeed::for_paged_read(self.memory_bytes_max, runtime::task_rng().random());
+        let read = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
+            let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
+            let reply = match &query {
+                PagedQuery::Call(call) => {
+                    state.open_reply(call, now, context).map_err(|error| ShardReadError::NotOwner(error.epoch))?
+                }
+                PagedQuery::Keys { .. } if state.epoch() == SlotMapEpoch(0) => {
+                    return Err(ShardReadError::NotOwner(state.epoch()));
+                }
+                PagedQuery::Keys { db, prefixes, pattern } => list_keys(state, *db, prefixes, pattern, now),
+            };
+            Ok(reply.map(|reply| (header, reply)))
+        });
+        read.await
+    }
+
+    fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
+        std::iter::empty()
+    }
+
+    fn hit_flags(_reply: &PagedReply) -> impl Iterator<Item = bool> {
+        std::iter::empty()
+    }
+}
+
+/// Copies the names: a view would keep the values alive too. The error is the deadline of a key that is present but
+/// expired by `now`.
+fn list_keys(
+    state: &ShardStateMachine,
+    db: Database,
+    prefixes: &[Bytes],
+    pattern: &[u8],
+    now: LogTime,
+) -> Result<PagedReply, LogTime> {
+    let mut due = None;
+    let walked = prefixes.iter().flat_map(|prefix| state.scan(db, prefix, prefix));
+    let keys = walked.filter_map(|(key, stored)| {
+        let stored = stored.filter(|_| glob_matches(pattern, key))?;
+        due = due.max(stored.effective_deadline().filter(|end| *end <= now));
+        Some(key)
+    });
+    let reply = PagedReply::from_strings(keys);
+    due.map_or(Ok(reply), Err)
+}
