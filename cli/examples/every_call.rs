@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use steadfast_cli::api::cache::Rank;
 use steadfast_cli::api::cluster::InitRequest;
+use steadfast_cli::api::command::Word;
+use steadfast_cli::api::library::LibraryRequest;
 use steadfast_cli::api::namespace::NamespaceRequest;
 use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::txn::{TxnCondition, TxnRequest};
@@ -120,6 +122,8 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     client.set_namespace("pages", &pages).await?;
     println!("{} namespace", client.namespaces().await?.namespaces.len());
     client.delete_namespace("pages").await?;
+    let code = Word::of(b"#!lua name=example\nredis.register_function('one', function() return 1 end)");
+    client.load_library(&LibraryRequest { code, if_absent: false }).await?;
 
     let cache = client.cache(endpoint).await?;
     println!("{} hits, {} misses, {} evicted", cache.hits, cache.misses, cache.evicted);

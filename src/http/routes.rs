@@ -11,6 +11,7 @@ use steadfast_cli::api::cluster::{
 };
 use steadfast_cli::api::command::{CommandAnswer, CommandRequest};
 use steadfast_cli::api::incr::{IncrAnswer, IncrRequest};
+use steadfast_cli::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::list::ListAnswer;
 use steadfast_cli::api::many::{BatchRequest, ManyAnswer, MgetRequest};
@@ -24,7 +25,7 @@ use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
 use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 
-use super::control::{self, cache, init, membership, namespaces, shards, users};
+use super::control::{self, cache, init, libraries, membership, namespaces, shards, users};
 use super::events::{channels, watch};
 use super::multi_key::{self, MgetOrBatch};
 use super::route::RouteHandler::{self, Call, Immediate, View};
@@ -295,6 +296,12 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("DELETE", "/v1/namespaces/{name}", "deleteNamespace", call!(namespaces::handle_delete_namespace))
         .summary("Deletes a namespace, but keeps its keys.")
         .with_namespace_change_docs(),
+    declare_route("POST", "/v1/libraries", "loadLibrary", call!(libraries::handle_load_library))
+        .summary("Loads a library of Lua functions.")
+        .parameters(&["timeout"])
+        .body(json_body::<LibraryRequest>())
+        .responses(&[ok_json_response::<LibraryAnswer>("A library of this name is loaded.")])
+        .error_statuses(&[400, 403, 408, 413, 415, 503, 504]),
     declare_route("GET", "/v1/version", "version", View(control::handle_version))
         .summary("The node's version.")
         .with_metric_label_and_access("node", RequiredAccess::Login)

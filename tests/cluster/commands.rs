@@ -163,6 +163,19 @@ fn oversized_csv() -> Vec<u8> {
 }
 
 #[test]
+fn import_of_a_current_redis_file_loads_its_library_and_reports_the_rest() {
+    let cluster = ProcessCluster::bootstrap_shards(SMALL, 1);
+    let file = include_bytes!("../../cli/src/command/import/redis/fixtures/redis.rdb");
+    let imported = run_cli(&cluster, &["import", "-", "-o", "table"], file);
+    let said = combined_output(&imported);
+    assert!(said.contains("imported 6 keys and 1 function library") && said.contains("2 keys of type array"), "{said}");
+    assert_eq!(imported.status.code(), Some(10));
+    assert_eq!(run_cli_until_ok(&cluster, &["do", "FCALL", "f", "0", "-o", "raw"], b"").stdout, b"1");
+    let again = combined_output(&run_cli(&cluster, &["import", "-", "--if-absent", "-o", "table"], file));
+    assert!(again.contains("imported 0 keys, 6 were there"), "{again}");
+}
+
+#[test]
 fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
     let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"2MiB\"\n"));
     // It fails unless all its writes are admitted before the first is applied.

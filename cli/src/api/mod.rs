@@ -11,6 +11,7 @@ pub mod duration;
 pub mod header;
 pub mod incr;
 pub mod key;
+pub mod library;
 pub mod limits;
 pub mod list;
 pub mod many;

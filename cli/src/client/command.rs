@@ -3,6 +3,7 @@
 use super::kv::Facts;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::command::{CommandAnswer, CommandRequest, PATH, Word};
+use crate::api::library::{self, LibraryAnswer, LibraryRequest};
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,5 +26,10 @@ impl Client {
         };
         let CommandAnswer { result } = response.parse_json(true)?;
         Ok(Commanded { result, facts: Facts::from_headers(&response.headers) })
+    }
+
+    /// Loads a library of functions for `FCALL`.
+    pub async fn load_library(&self, request: &LibraryRequest) -> Result<LibraryAnswer, ClientError> {
+        self.send(ApiRequest::post_json(library::PATH.to_owned(), request)).await?.parse_json(true)
     }
 }

@@ -25,16 +25,33 @@ use crate::exit::Exit;
 
 #[derive(Clone, Debug)]
 pub enum KeyCommandOutput {
-    Incremented { key: Vec<u8>, counted: Counted },
+    Incremented {
+        key: Vec<u8>,
+        counted: Counted,
+    },
     Transaction(Transacted),
-    MultiGet { keys: Vec<Vec<u8>>, answer: ManyAnswer },
-    Batch { keys: Vec<Vec<u8>>, results: Vec<Item> },
+    MultiGet {
+        keys: Vec<Vec<u8>>,
+        answer: ManyAnswer,
+    },
+    Batch {
+        keys: Vec<Vec<u8>>,
+        results: Vec<Item>,
+    },
     CommandReply(Commanded),
     PrefixDeleted(DeletePrefixAnswer),
     // Without a file, the lines went to standard output.
-    Exported { keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64> },
-    Imported(ImportAnswer, SkippedImportKeys),
-    Listed { answer: ListAnswer, values: bool },
+    Exported {
+        keys: u64,
+        file: Option<PathBuf>,
+        staleness_ms: Option<u64>,
+    },
+    /// The number is that of function libraries.
+    Imported(ImportAnswer, usize, SkippedImportKeys),
+    Listed {
+        answer: ListAnswer,
+        values: bool,
+    },
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "most results are a success without remarks")]
@@ -53,7 +70,7 @@ impl KeyCommandOutput {
             }
             Self::Batch { results, .. } => worst_exit_code(results),
             Self::CommandReply(done) if done.result == Word::Nil => Exit::NotFound,
-            Self::Imported(_, left) if !left.is_empty() => Exit::Unhealthy,
+            Self::Imported(_, _, left) if !left.is_empty() => Exit::Unhealthy,
             _ => Exit::Done,
         }
     }
@@ -74,7 +91,7 @@ impl KeyCommandOutput {
             Self::CommandReply(done) if done.result == Word::Nil => {
                 Some("the reply is nil: no such key, or it was not changed".to_owned())
             }
-            Self::Imported(_, left) => left.stderr_message(),
+            Self::Imported(_, _, left) => left.stderr_message(),
             _ => None,
         }
     }
@@ -125,11 +142,16 @@ impl KeyCommandOutput {
                 let age = format_staleness_note(*staleness_ms);
                 writeln!(out, "exported {keys} keys to {}{age}", file.display())
             }
-            Self::Imported(done, _) => {
+            Self::Imported(done, libraries, _) => {
                 let ImportAnswer { stored, kept, expired, .. } = done;
                 let kept = if 0 < *kept { format!(", {kept} were there") } else { String::new() };
                 let expired = if 0 < *expired { format!(", {expired} had expired") } else { String::new() };
-                writeln!(out, "imported {stored} keys{kept}{expired}")
+                let libraries = match libraries {
+                    0 => String::new(),
+                    1 => " and 1 function library".to_owned(),
+                    _ => format!(" and {libraries} function libraries"),
+                };
+                writeln!(out, "imported {stored} keys{libraries}{kept}{expired}")
             }
             Self::Listed { answer, values } => write_key_list(answer, *values, style, out),
         }
@@ -155,7 +177,7 @@ impl KeyCommandOutput {
             Self::PrefixDeleted(done) => done.deleted.to_string().into_bytes(),
             Self::Exported { file: None, .. } => Vec::new(),
             Self::Exported { keys, .. } => keys.to_string().into_bytes(),
-            Self::Imported(done, _) => done.stored.to_string().into_bytes(),
+            Self::Imported(done, ..) => done.stored.to_string().into_bytes(),
             Self::Listed { answer, .. } => {
                 let key = |item: &ListItem| decode_text_or_base64(item.key.as_ref(), item.key64.as_ref());
                 answer.items.iter().flat_map(|item| [key(item), b"\n".to_vec()].concat()).collect()
@@ -191,8 +213,11 @@ impl KeyCommandOutput {
                 }
                 object
             }
-            Self::Imported(done, left) => {
+            Self::Imported(done, libraries, left) => {
                 let mut object = json!(done);
+                if 0 < *libraries {
+                    object["libraries"] = json!(libraries);
+                }
                 if !left.is_empty() {
                     object["left_out"] = json!(left);
                 }

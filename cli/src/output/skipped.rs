@@ -25,6 +25,9 @@ struct KeysSkippedForReason {
     keys: u64,
     /// The first of them, as a terminal may show them.
     names: Vec<String>,
+    /// Whether no whole keys were left out, but what `why` says, such as "function libraries".
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    not_keys: bool,
 }
 
 impl SkippedImportKeys {
@@ -43,6 +46,13 @@ impl SkippedImportKeys {
         }
     }
 
+    /// Counts something that is not a whole key. `what` follows "left out" in the message.
+    pub(crate) fn add_other(&mut self, what: &str, name: &[u8]) {
+        self.add(what, name);
+        let reason = self.reason_entry(what);
+        reason.not_keys = reason.why == what;
+    }
+
     pub(crate) fn add_unnamed(&mut self, why: &str, keys: u64) {
         self.reason_entry(why).keys += keys;
     }
@@ -55,7 +65,7 @@ impl SkippedImportKeys {
             }
             let is_last = self.0.len() == REASONS_MAX - 1;
             let why = if is_last { "for other reasons" } else { why }.to_owned();
-            self.0.push(KeysSkippedForReason { why, keys: 0, names: Vec::new() });
+            self.0.push(KeysSkippedForReason { why, keys: 0, names: Vec::new(), not_keys: false });
             self.0.len() - 1
         });
         &mut self.0[at]
@@ -63,7 +73,7 @@ impl SkippedImportKeys {
 
     /// Says what was left out, a line for each reason.
     pub(crate) fn stderr_message(&self) -> Option<String> {
-        let said = |KeysSkippedForReason { why, keys, names }: &KeysSkippedForReason| {
+        let said = |KeysSkippedForReason { why, keys, names, not_keys }: &KeysSkippedForReason| {
             let noun = if *keys == 1 { "key" } else { "keys" };
             let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
             let colon = if said.is_empty() { "" } else { ": " };
@@ -71,7 +81,8 @@ impl SkippedImportKeys {
                 more if 0 < more && !said.is_empty() => format!(" and {more} more"),
                 _ => String::new(),
             };
-            format!("left out {keys} {noun} {why}{colon}{said}{more}")
+            let count = if *not_keys { String::new() } else { format!("{keys} {noun} ") };
+            format!("left out {count}{why}{colon}{said}{more}")
         };
         let lines: Vec<_> = self.0.iter().map(said).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))

@@ -45,7 +45,8 @@ impl RdbCollectionEncoding {
             RDB_TYPE_STREAM_LISTPACKS
             | RDB_TYPE_STREAM_LISTPACKS_2
             | RDB_TYPE_STREAM_LISTPACKS_3
-            | RDB_TYPE_STREAM_LISTPACKS_4 => Stream,
+            | RDB_TYPE_STREAM_LISTPACKS_4
+            | RDB_TYPE_STREAM_LISTPACKS_5 => Stream,
             _ => return None,
         };
         Some(Self { kind, rdb_type, is_valkey })

@@ -7,6 +7,7 @@
 //! ```
 
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 
 use crc::{Digest, Table};
 
@@ -14,10 +15,12 @@ use crate::collection::RdbCollectionEncoding;
 use crate::decoder::{RdbDecoder, RdbStringLimits, TruncatedBytesWithFullLength, corrupt_data_error};
 use crate::item::RdbCollectionItem;
 use crate::payload::CRC64;
-use crate::types::{RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
+use crate::types::{RDB_TYPE_ARRAY, RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
 
 const RDB_OPCODE_MIN: u8 = 0xf0;
 const RDB_OPCODE_KEY_META: u8 = 0xf3;
+/// Valkey's meaning of the same number.
+const RDB_OPCODE_SLOT_IMPORT: u8 = 0xf3;
 const RDB_OPCODE_SLOT_INFO: u8 = 0xf4;
 pub(crate) const RDB_OPCODE_FUNCTION2: u8 = 0xf5;
 const RDB_OPCODE_MODULE_AUX: u8 = 0xf7;
@@ -31,6 +34,7 @@ const RDB_OPCODE_SELECTDB: u8 = 0xfe;
 const RDB_OPCODE_EOF: u8 = 0xff;
 /// The first RDB version whose files end with a checksum.
 const CHECKSUM_VERSION_MIN: u32 = 5;
+const SLOT_COUNT: u64 = 16_384;
 
 /// What [`is_rdb`] needs: the magic, the version and the first opcode.
 pub const SIGNATURE_BYTES: u64 = 10;
@@ -45,10 +49,23 @@ pub fn is_rdb(head: &[u8]) -> bool {
 }
 
 #[derive(Debug)]
+pub enum RdbRecord {
+    Key(RdbKeyValueEntry),
+    /// The code of a function library.
+    Library(TruncatedBytesWithFullLength),
+    /// What a module stores outside keys was skipped. This is the name of its type.
+    ModuleData(String),
+    /// Slots that Valkey was still receiving from another node: their keys in this file are incomplete.
+    ImportingSlots(Vec<RangeInclusive<u64>>),
+}
+
+#[derive(Debug)]
 pub struct RdbKeyValueEntry {
     pub database: u64,
     pub name: TruncatedBytesWithFullLength,
     pub expires_at_ms: Option<u64>,
+    /// Whether modules have attached data to it, which was skipped.
+    pub has_metadata: bool,
     pub value: RdbStringOrValueEncoding,
 }
 
@@ -56,10 +73,10 @@ pub struct RdbKeyValueEntry {
 pub enum RdbStringOrValueEncoding {
     /// Integers are in decimal.
     String(TruncatedBytesWithFullLength),
-    /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another key.
+    /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another record.
     Collection(RdbCollectionEncoding),
-    /// It was skipped. This is the name of its type.
-    Module(String),
+    /// A module's value or an array, which was skipped. This is the name of its type.
+    OtherType(String),
     /// A hash of Redis 2.4, which was skipped.
     Zipmap,
 }
@@ -106,9 +123,9 @@ impl<R: Read> RdbFileReader<R> {
         self.decoder.input.offset
     }
 
-    /// Returns the next key, or `None` at the end of a complete and intact file.
-    pub fn next_key(&mut self) -> io::Result<Option<RdbKeyValueEntry>> {
-        let mut expires_at_ms = None;
+    /// Returns the next record, or `None` at the end of a complete and intact file.
+    pub fn next_record(&mut self) -> io::Result<Option<RdbRecord>> {
+        let (mut expires_at_ms, mut has_metadata) = (None, false);
         loop {
             match self.decoder.read_fixed_bytes::<1>()?[0] {
                 RDB_OPCODE_EOF => return self.verify_trailer().map(|()| None),
@@ -125,12 +142,25 @@ impl<R: Read> RdbFileReader<R> {
                     let is_about_aof = matches!(&name.head[..], b"aof-base" | b"aof-preamble");
                     self.is_aof_base |= is_about_aof && value.head == b"1";
                 }
+                RDB_OPCODE_FUNCTION2 => return Ok(Some(RdbRecord::Library(self.decoder.read_string()?))),
+                RDB_OPCODE_MODULE_AUX => {
+                    let [id, _when_kind, _when] = self.decoder.read_lengths()?;
+                    return self.skip_module_data().map(|()| Some(RdbRecord::ModuleData(module_type_name(id))));
+                }
+                RDB_OPCODE_SLOT_IMPORT if self.is_valkey => return self.read_importing_slots().map(Some),
+                RDB_OPCODE_KEY_META => {
+                    for _ in 0..self.decoder.read_length()? {
+                        self.decoder.skip(4).and_then(|()| self.skip_module_data())?;
+                        has_metadata = true;
+                    }
+                }
                 opcode @ RDB_OPCODE_MIN.. => self.skip_operands(opcode)?,
                 rdb_type => {
                     let (name, value) = (self.decoder.read_string()?, self.read_or_begin_value(rdb_type)?);
                     // A negative time has expired too.
                     let expires_at_ms = expires_at_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
-                    return Ok(Some(RdbKeyValueEntry { database: self.database, name, expires_at_ms, value }));
+                    let key = RdbKeyValueEntry { database: self.database, name, expires_at_ms, has_metadata, value };
+                    return Ok(Some(RdbRecord::Key(key)));
                 }
             }
         }
@@ -150,7 +180,10 @@ impl<R: Read> RdbFileReader<R> {
             RDB_TYPE_STRING => self.decoder.read_string().map(RdbStringOrValueEncoding::String),
             RDB_TYPE_MODULE_2 => {
                 let name = module_type_name(self.decoder.read_length()?);
-                self.skip_module_data().map(|()| RdbStringOrValueEncoding::Module(name))
+                self.skip_module_data().map(|()| RdbStringOrValueEncoding::OtherType(name))
+            }
+            RDB_TYPE_ARRAY if !self.is_valkey => {
+                self.skip_array().map(|()| RdbStringOrValueEncoding::OtherType("array".to_owned()))
             }
             RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbStringOrValueEncoding::Zipmap),
             _ => RdbCollectionEncoding::new(rdb_type, self.is_valkey)
@@ -159,13 +192,34 @@ impl<R: Read> RdbFileReader<R> {
         }
     }
 
+    /// Reads the name of a migration, and its ranges of slots.
+    fn read_importing_slots(&mut self) -> io::Result<RdbRecord> {
+        self.decoder.skip_string()?;
+        let count = self.decoder.read_length()?;
+        if SLOT_COUNT < count {
+            return Err(corrupt_data_error("a slot migration is corrupt"));
+        }
+        let ranges = (0..count).map(|_| self.decoder.read_lengths().map(|[first, last]| first..=last));
+        ranges.collect::<io::Result<_>>().map(RdbRecord::ImportingSlots)
+    }
+
+    /// An array of Redis 8.8 has a count, maybe a cursor, and for each element its index, its kind and its value.
+    fn skip_array(&mut self) -> io::Result<()> {
+        let [count, has_cursor] = self.decoder.read_lengths()?;
+        if has_cursor != 0 {
+            self.decoder.read_length()?;
+        }
+        (0..count).try_for_each(|_| match self.decoder.read_lengths()? {
+            [_, 0 | 3] => self.decoder.skip_string(),
+            [_, 1 | 2] => self.decoder.skip(8),
+            _ => Err(corrupt_data_error("an array is corrupt")),
+        })
+    }
+
+    /// Skips hints for the loader and for eviction.
     fn skip_operands(&mut self, opcode: u8) -> io::Result<()> {
         match opcode {
-            RDB_OPCODE_KEY_META if !self.is_valkey => (0..self.decoder.read_length()?)
-                .try_for_each(|_| self.decoder.skip(4).and_then(|()| self.skip_module_data())),
             RDB_OPCODE_SLOT_INFO => self.decoder.read_lengths::<3>().map(drop),
-            RDB_OPCODE_FUNCTION2 => self.decoder.skip_string(),
-            RDB_OPCODE_MODULE_AUX => self.decoder.read_lengths::<3>().and_then(|_| self.skip_module_data()),
             RDB_OPCODE_IDLE => self.decoder.read_length().map(drop),
             RDB_OPCODE_FREQ => self.decoder.skip(1),
             RDB_OPCODE_RESIZEDB => self.decoder.read_lengths::<2>().map(drop),

@@ -45,6 +45,10 @@ pub enum RdbCollectionItem {
     },
     /// A pending entry of the last group, which the last consumer owns.
     ConsumerPending(RdbStreamId),
+    /// A pending entry of the last group, which `XNACK` has taken from its consumer.
+    ReleasedPending(RdbStreamId),
+    /// The stream remembers what producers have added, to detect repeats (`XADD IDMP`). That was skipped.
+    ProducerIds,
     /// A string exceeds its limit, so the next item is cut, or some are missing.
     Oversized,
 }

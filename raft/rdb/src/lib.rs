@@ -27,6 +27,6 @@ pub mod types;
 
 pub use collection::{CollectionKind, RdbCollectionEncoding};
 pub use decoder::{RdbDecoder, RdbStringLimits, TruncatedBytesWithFullLength, malformed_collection_error};
-pub use file::{RdbFileReader, RdbKeyValueEntry, RdbStringOrValueEncoding, SIGNATURE_BYTES, is_rdb};
+pub use file::{RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringOrValueEncoding, SIGNATURE_BYTES, is_rdb};
 pub use item::{RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata};
 pub use payload::DumpPayload;

@@ -8,6 +8,7 @@
 //!   entry      flags | id relative to the master id | values, or pairs | pair ... | size of the entry
 //!   group      name | last id | entries read (7.0) | pending | (id | delivery time | delivery count) ...
 //!              | consumers | (name | seen time | active time (7.2) | pending | id ...) ...
+//!              | released | id ...                                               since 8.8
 //! ```
 
 use std::io::{self, Read};
@@ -93,20 +94,30 @@ fn read_consumer_group(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) 
             let id = decode_stream_id(&reader.decoder.read_fixed_bytes::<16>()?)?;
             (reader.emit)(RdbCollectionItem::ConsumerPending(id))
         })
+    })?;
+    if rdb_type < RDB_TYPE_STREAM_LISTPACKS_5 {
+        return Ok(());
+    }
+    reader.read_count_then_each_item(|reader| {
+        let id = decode_stream_id(&reader.decoder.read_fixed_bytes::<16>()?)?;
+        (reader.emit)(RdbCollectionItem::ReleasedPending(id))
     })
 }
 
 /// Skips what Redis remembers to detect repeated entries: `XADD` has no such option here.
 fn skip_producer_ids(reader: &mut RdbItemReader<'_, impl Read>) -> io::Result<()> {
     reader.decoder.read_lengths::<2>()?;
+    let mut has_ids = false;
     reader.read_count_then_each_item(|reader| {
         reader.decoder.skip_string()?;
         reader.read_count_then_each_item(|reader| {
+            has_ids = true;
             reader.decoder.skip_string()?;
             reader.decoder.read_lengths::<2>().map(drop)
         })
     })?;
-    reader.decoder.read_lengths::<2>().map(drop)
+    reader.decoder.read_lengths::<2>()?;
+    if has_ids { (reader.emit)(RdbCollectionItem::ProducerIds) } else { Ok(()) }
 }
 
 fn decode_stream_id(bytes: &[u8]) -> io::Result<RdbStreamId> {

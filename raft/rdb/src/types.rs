@@ -26,7 +26,9 @@ pub(crate) const RDB_TYPE_HASH_METADATA_PRE_GA: u8 = 22;
 pub(crate) const RDB_TYPE_HASH_LISTPACK_EX_PRE_GA: u8 = 23;
 pub const RDB_TYPE_HASH_METADATA: u8 = 24;
 pub const RDB_TYPE_HASH_LISTPACK_EX: u8 = 25;
-pub(crate) const RDB_TYPE_STREAM_LISTPACKS_4: u8 = 26;
+pub const RDB_TYPE_STREAM_LISTPACKS_4: u8 = 26;
+pub const RDB_TYPE_STREAM_LISTPACKS_5: u8 = 27;
+pub(crate) const RDB_TYPE_ARRAY: u8 = 28;
 
 /// Valkey's hash with field TTLs. From here on, its numbers are not those of Redis.
-pub(crate) const RDB_TYPE_HASH_2: u8 = 22;
+pub const RDB_TYPE_HASH_2: u8 = 22;

@@ -19,7 +19,7 @@ fn decode_items(body: &[u8]) -> Option<Vec<RdbCollectionItem>> {
     let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS)?;
     let mut items = Vec::new();
     let collect = |item| {
-        items.push(item);
+        items.extend(Some(item).filter(|item| *item != RdbCollectionItem::ProducerIds));
         Ok(())
     };
     RdbCollectionEncoding::new(rdb_type, false)?.read(&mut decoder, collect).ok()?;

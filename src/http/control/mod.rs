@@ -25,6 +25,7 @@ use crate::tls::TlsContext;
 
 pub(super) mod cache;
 pub(super) mod init;
+pub(super) mod libraries;
 pub(super) mod membership;
 pub(super) mod namespaces;
 mod setting;

@@ -32,10 +32,19 @@ pub(super) async fn read_json_request<T: DeserializeOwned>(
     request: Request,
     example: &str,
 ) -> Result<(T, Instant), Box<Problem>> {
+    read_json_request_up_to(app, request, example, BODY_BYTES_MAX).await
+}
+
+pub(super) async fn read_json_request_up_to<T: DeserializeOwned>(
+    app: &HttpSharedState,
+    request: Request,
+    example: &str,
+    bytes_max: usize,
+) -> Result<(T, Instant), Box<Problem>> {
     let (head, body) = request.into_parts();
     let deadline = check_head_and_get_deadline(app, &head.uri, &head.headers)?;
     body::require_json_type(&head.headers, example)?;
-    body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
-    let bytes = body::read_body(body, BODY_BYTES_MAX, deadline).await?;
+    body::check_length_and_encoding(&head.headers, bytes_max)?;
+    let bytes = body::read_body(body, bytes_max, deadline).await?;
     Ok((body::parse_json_object(&bytes, example)?, deadline))
 }

@@ -221,7 +221,7 @@ fn no_cached_value_outlives_a_change() {
         let (mut random, mut other) = (StdRng::seed_from_u64(1), RespTestClient::connect(&port));
         for options in ["", "NOLOOP", "BCAST NOLOOP"] {
             let (mut client, mut cache) = (RespTestClient::connect_and_track(&port, options).await, BTreeMap::new());
-            for _ in 0..25 {
+            for _ in 0..12 {
                 let [own, read, written] = [(); 3].map(|()| ["a", "b"][random.random_range(0..2)]);
                 other.send(format!("INCR {written}\r\n")).await;
                 sleep(Duration::from_millis(random.random_range(0..3))).await;

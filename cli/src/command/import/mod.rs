@@ -36,8 +36,8 @@ mod tests;
 
 pub(super) const HELP: &str = "\
 Imports the output of `steadfast export`, JSON objects such as {\"key\": \"a\", \"value\": \"1\"},
-or CSV with an optional key,value header. Also imports Redis keys and their TTLs from an RDB file or
-a running server.
+or CSV with an optional key,value header. Also imports all databases and function libraries of Redis
+or Valkey, from an RDB file or a running server.
 
 Examples:
   steadfast import all.ndjson
@@ -53,9 +53,9 @@ expired keys are skipped. A warning says if the cluster evicted keys to make roo
 
 If the Redis server takes writes during the import, each key that exists throughout is imported as
 of some moment, and concurrent changes may be missed. Either stop the writers and import again, or
-switch them over first and import the rest with --if-absent. Unsupported data is skipped and
-reported: module types, key names over 1 KiB, values or elements over 1 MiB, and databases other
-than 0. `-o json` lists up to 1000 keys per reason.
+switch them over first and import the rest with --if-absent. Unsupported data, such as
+module types and databases above 15, is skipped and reported. `-o json` lists up to 1000 keys per
+reason.
 
 Exits with 10 if keys were skipped, 6 if the import stopped and nothing after the reported line was
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
@@ -77,7 +77,7 @@ pub struct ImportCliArgs {
     file: Option<OsString>,
 
     /// Import from this Redis server: redis://HOST:PORT, optionally with USER:PASSWORD@ and
-    /// /DATABASE, or unix:///PATH
+    /// /DATABASE (only that one, into database 0), or unix:///PATH
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "partial"])]
     from: Option<String>,
 
@@ -214,10 +214,6 @@ impl ImportCliArgs {
                     break;
                 }
             }
-            let is_empty = part.is_empty() && first_line == 1 && source.skipped_keys().is_empty();
-            if is_empty && source.truncation_reason().is_none() {
-                return Err(unusable_source_error(&source.name, "it has no keys", "use a source that has keys"));
-            }
             if part.is_empty() {
                 break;
             }
@@ -243,12 +239,20 @@ impl ImportCliArgs {
                 advice: "get a complete copy, and import that".to_owned(),
             });
         }
+        let libraries = source.take_libraries().map_err(|error| self.add_progress_to_error(error, all.lines))?;
+        let mut skipped = source.skipped_keys();
+        if source.lines_read == 0 && libraries.is_empty() && skipped.is_empty() && source.truncation_reason().is_none()
+        {
+            return Err(unusable_source_error(&source.name, "it has no keys", "use a source that has keys"));
+        }
+        let loaded = libraries.load(client, self.if_absent, &mut skipped).await;
+        let libraries = loaded.map_err(|error| CliError::Import { error, lines: all.lines })?;
         keeper.remove();
         // Also with --quiet: keys that were reported as imported may be gone.
         if let Some(evicted) = evictions::wait_for_new_eviction_warning(client, evicted_before.as_ref()).await {
             print_stderr(&evicted.to_string());
         }
-        Ok(CliCommandResult::Keys(KeyCommandOutput::Imported(all, source.skipped_keys())))
+        Ok(CliCommandResult::Keys(KeyCommandOutput::Imported(all, libraries, skipped)))
     }
 
     fn add_progress_to_error(&self, error: CliError, lines: u64) -> CliError {

@@ -22,6 +22,7 @@ use steadfast_rdb::{SIGNATURE_BYTES, is_rdb};
 use super::csv_keys::CsvKeyReader;
 use super::error::{ImportParseError, LINE_BYTES_MAX, unusable_source_error};
 use super::json_keys::JsonRecordStreamReader;
+use super::redis::libraries::SourceLibraries;
 use super::redis::rdb::RdbImportSource;
 use super::redis::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::{FORMAT, Line, Manifest};
@@ -149,6 +150,17 @@ impl ImportSource {
             ImportFormatReader::Server(server) => server.skipped_keys().clone(),
             ImportFormatReader::Export(_) | ImportFormatReader::Json(_) | ImportFormatReader::Csv(_) => {
                 SkippedImportKeys::default()
+            }
+        }
+    }
+
+    /// Returns the function libraries, once all lines are read.
+    pub(super) fn take_libraries(&mut self) -> Result<SourceLibraries, CliError> {
+        match &mut self.input {
+            ImportFormatReader::Rdb(dump) => Ok(std::mem::take(&mut dump.libraries)),
+            ImportFormatReader::Server(server) => server.fetch_libraries(),
+            ImportFormatReader::Export(_) | ImportFormatReader::Json(_) | ImportFormatReader::Csv(_) => {
+                Ok(SourceLibraries::default())
             }
         }
     }

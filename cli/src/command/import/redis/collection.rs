@@ -46,6 +46,9 @@ pub(super) struct RdbCollectionConverter {
     /// Groups and consumers are numbered together: the last number, and that of the last group.
     serial: u64,
     group: u64,
+    /// The number of that group's consumer with the empty name.
+    nameless_consumer: Option<u64>,
+    has_producer_ids: bool,
     /// That group's pending entries that no consumer has claimed yet.
     unclaimed_pending: BTreeMap<RdbStreamId, RdbPendingEntry>,
 }
@@ -70,7 +73,7 @@ impl RdbCollectionConverter {
             RdbCollectionItem::StreamEntry { id, fields } => self.push_stream_record(RECORD_ENTRY, &id, &fields, &[]),
             RdbCollectionItem::Counters(counters) => self.counters = Some(counters),
             RdbCollectionItem::Group { name, last_id: [ms, sequence], entries_read, pending } => {
-                self.group = self.next_group_or_consumer_id(&name);
+                (self.group, self.nameless_consumer) = (self.next_group_or_consumer_id(&name), None);
                 self.unclaimed_pending = pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
                 // All ones means unknown in both formats.
                 let numbers = [self.group, ms, sequence, entries_read.unwrap_or(u64::MAX)];
@@ -78,13 +81,18 @@ impl RdbCollectionConverter {
             }
             RdbCollectionItem::Consumer { name, seen_at_ms } => {
                 let consumer = self.next_group_or_consumer_id(&name);
+                self.nameless_consumer = name.is_empty().then_some(consumer).or(self.nameless_consumer);
                 self.push_stream_record(RECORD_CONSUMER, &[self.group], &[name], &[consumer, seen_at_ms]);
             }
-            RdbCollectionItem::ConsumerPending(id) => {
-                let delivery = self.unclaimed_pending.remove(&id).ok_or_else(malformed_collection_error)?;
-                let numbers = [self.serial, delivery.delivered_at_ms, delivery.count];
-                self.push_stream_record(RECORD_PENDING, &[self.group, id[0], id[1]], &[], &numbers);
+            RdbCollectionItem::ConsumerPending(id) => self.push_pending(id, self.serial)?,
+            RdbCollectionItem::ReleasedPending(id) => {
+                // Every pending entry has a consumer here. `XPENDING` in Redis shows the empty name for these too.
+                if self.nameless_consumer.is_none() {
+                    self.add(RdbCollectionItem::Consumer { name: Vec::new(), seen_at_ms: 0 })?;
+                }
+                self.push_pending(id, self.nameless_consumer.expect("it was just added"))?;
             }
+            RdbCollectionItem::ProducerIds => self.has_producer_ids = true,
             RdbCollectionItem::Oversized => self.skip_key_for_oversized_item(),
         }
         Ok(())
@@ -96,7 +104,15 @@ impl RdbCollectionConverter {
             let head = [counters.last_generated_id, counters.max_deleted_id, totals];
             self.push_stream_record(RECORD_HEADER, head.as_flattened(), &[], &[]);
         }
-        self.skip_reason.map_or(RedisValue::Collection(self.lines), RedisValue::Unimportable)
+        let Self { lines, has_producer_ids, .. } = self;
+        self.skip_reason.map_or(RedisValue::Collection { lines, has_producer_ids }, RedisValue::Unimportable)
+    }
+
+    fn push_pending(&mut self, id: RdbStreamId, consumer: u64) -> io::Result<()> {
+        let delivery = self.unclaimed_pending.remove(&id).ok_or_else(malformed_collection_error)?;
+        let numbers = [consumer, delivery.delivered_at_ms, delivery.count];
+        self.push_stream_record(RECORD_PENDING, &[self.group, id[0], id[1]], &[], &numbers);
+        Ok(())
     }
 
     /// Returns the number for a new group or consumer.

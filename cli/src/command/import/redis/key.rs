@@ -3,7 +3,7 @@
 use steadfast_rdb::TruncatedBytesWithFullLength;
 
 use crate::api::bulk::Line;
-use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::api::{DATABASES, LONG_KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::output::skipped::SkippedImportKeys;
 
 #[derive(Debug)]
@@ -17,7 +17,10 @@ pub(super) struct ImportedRedisEntry {
 pub(super) enum RedisValue {
     String(TruncatedBytesWithFullLength),
     /// Its lines, still without their key.
-    Collection(Vec<Line>),
+    Collection {
+        lines: Vec<Line>,
+        has_producer_ids: bool,
+    },
     /// It cannot be imported. The reason follows "left out keys".
     Unimportable(String),
 }
@@ -37,31 +40,36 @@ impl RedisValue {
 
 impl ImportedRedisEntry {
     /// Returns the import lines, or counts the key as skipped.
-    pub(super) fn into_lines(self, skipped: &mut SkippedImportKeys) -> Option<Vec<Line>> {
-        let lines = build_import_lines(&self.name, self.value, self.expiry);
+    pub(super) fn into_lines(self, database: u64, skipped: &mut SkippedImportKeys) -> Option<Vec<Line>> {
+        let Some(db) = u8::try_from(database).ok().filter(|db| *db < DATABASES) else {
+            skipped.add(&format!("of database {database}"), &self.name.head);
+            return None;
+        };
+        if matches!(self.value, RedisValue::Collection { has_producer_ids: true, .. }) {
+            skipped.add_other("the ids by which XADD IDMP detects repeats in streams", &self.name.head);
+        }
+        let lines = build_import_lines(db, &self.name, self.value, self.expiry);
         lines.map_err(|why| skipped.add(&why, &self.name.head)).ok()
     }
 }
 
 fn build_import_lines(
+    db: u8,
     name: &TruncatedBytesWithFullLength,
     value: RedisValue,
     expiry: RedisExpiry,
 ) -> Result<Vec<Line>, String> {
-    if name.len == 0 {
-        return Err("whose name is empty".to_owned());
-    }
-    if (KEY_BYTES_MAX as u64) < name.len {
-        return Err(format!("whose name has more than {KEY_BYTES_MAX} bytes"));
+    if (LONG_KEY_BYTES_MAX as u64) < name.len {
+        return Err(format!("whose name has more than {LONG_KEY_BYTES_MAX} bytes"));
     }
     let mut lines = match value {
-        RedisValue::String(value) if value.is_whole() => vec![Line::of(&name.head, &value.head)],
+        RedisValue::String(value) if value.is_whole() => vec![Line { db, ..Line::of(&name.head, &value.head) }],
         RedisValue::String(_) => {
             return Err(format!("whose value has more than {VALUE_BYTES_MAX} bytes"));
         }
-        RedisValue::Collection(lines) => {
+        RedisValue::Collection { lines, .. } => {
             let Line { key, key64, .. } = Line::of_key(&name.head);
-            let named = |line| Line { key: key.clone(), key64: key64.clone(), ..line };
+            let named = |line| Line { key: key.clone(), key64: key64.clone(), db, ..line };
             lines.into_iter().map(named).collect()
         }
         RedisValue::Unimportable(why) => return Err(why),

@@ -4,12 +4,13 @@
 //!   dump.rdb --> rdb ----------+
 //!                              +--> key, collection --> lines
 //!   a server --> connection ---+                    `-> what was left out, and why
-//!                  server
+//!                  server                         libraries: function libraries, loaded after the keys
 //! ```
 
 mod collection;
 mod connection;
 mod key;
+pub(super) mod libraries;
 pub(super) mod rdb;
 pub(super) mod server;
 #[cfg(test)]

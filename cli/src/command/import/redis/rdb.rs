@@ -1,24 +1,30 @@
 //! Keys from an RDB file, and values from `DUMP`.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufReader, ErrorKind, Read};
 
 use steadfast_rdb::{
-    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKeyValueEntry, RdbStringLimits, RdbStringOrValueEncoding,
-    malformed_collection_error,
+    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringLimits,
+    RdbStringOrValueEncoding, malformed_collection_error,
 };
 
 use super::collection::RdbCollectionConverter;
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
+use super::libraries::SourceLibraries;
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
+use crate::api::slot;
 use crate::output::skipped::SkippedImportKeys;
 
 const LIMITS: RdbStringLimits = RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: 16 << 20 };
 
-/// The keys of database 0 in a file that Redis saved.
+/// The keys in a file that Redis saved.
 pub(crate) struct RdbImportSource {
     file: RdbFileReader<BufReader<Box<dyn Read>>>,
     has_ended: bool,
+    /// The slots that another node owned still.
+    importing_slots: BTreeSet<u16>,
+    pub(crate) libraries: SourceLibraries,
     pub(crate) skipped: SkippedImportKeys,
     /// The error that ended it early, if any.
     pub(crate) error: Option<String>,
@@ -27,7 +33,8 @@ pub(crate) struct RdbImportSource {
 impl RdbImportSource {
     pub(crate) fn new(input: Box<dyn Read>) -> io::Result<Self> {
         let file = RdbFileReader::open(BufReader::with_capacity(1 << 16, input), LIMITS)?;
-        Ok(Self { file, has_ended: false, skipped: SkippedImportKeys::default(), error: None })
+        let (importing_slots, libraries, skipped) = Default::default();
+        Ok(Self { file, has_ended: false, importing_slots, libraries, skipped, error: None })
     }
 
     /// Returns the lines of the next key that is not left out.
@@ -48,8 +55,29 @@ impl RdbImportSource {
         lines
     }
 
+    /// Returns the next key, and takes note of the records before it.
+    fn next_key(&mut self) -> io::Result<Option<RdbKeyValueEntry>> {
+        while let Some(record) = self.file.next_record()? {
+            match record {
+                RdbRecord::Key(key) => return Ok(Some(key)),
+                RdbRecord::Library(code) => self.libraries.add(code, &mut self.skipped),
+                RdbRecord::ModuleData(name) => {
+                    self.skipped.add_other("what modules store outside keys", name.as_bytes())
+                }
+                RdbRecord::ImportingSlots(ranges) => {
+                    let is_importing = |slot: &u16| ranges.iter().any(|range| range.contains(&u64::from(*slot)));
+                    self.importing_slots.extend((0..slot::COUNT).filter(is_importing));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     fn read_next_importable_key(&mut self) -> io::Result<Option<Vec<Line>>> {
-        while let Some(RdbKeyValueEntry { database, name, expires_at_ms, value }) = self.file.next_key()? {
+        while let Some(RdbKeyValueEntry { database, name, expires_at_ms, has_metadata, value }) = self.next_key()? {
+            if has_metadata {
+                self.skipped.add_other("what modules have attached to keys", &name.head);
+            }
             let value = match value {
                 RdbStringOrValueEncoding::String(value) => RedisValue::String(value),
                 RdbStringOrValueEncoding::Collection(encoding) => {
@@ -57,15 +85,17 @@ impl RdbImportSource {
                     self.file.read_collection(encoding, |item| lines.add(item))?;
                     lines.finish()
                 }
-                RdbStringOrValueEncoding::Module(name) => RedisValue::unsupported_type(&name),
+                RdbStringOrValueEncoding::OtherType(name) => RedisValue::unsupported_type(&name),
                 RdbStringOrValueEncoding::Zipmap => {
                     RedisValue::Unimportable("in the hash encoding of Redis 2.4".into())
                 }
             };
             let expiry = expires_at_ms.map_or(RedisExpiry::Never, RedisExpiry::UnixMs);
-            if database != 0 {
-                self.skipped.add(&format!("of database {database}"), &name.head);
-            } else if let Some(lines) = (ImportedRedisEntry { name, value, expiry }).into_lines(&mut self.skipped) {
+            if !self.importing_slots.is_empty() && self.importing_slots.contains(&slot::of(&name.head)) {
+                self.skipped.add("of slots that another node still owned", &name.head);
+            } else if let Some(lines) =
+                (ImportedRedisEntry { name, value, expiry }).into_lines(database, &mut self.skipped)
+            {
                 return Ok(Some(lines));
             }
         }

@@ -3,21 +3,23 @@
 //! Nothing is written. A key's value and TTL are read in one transaction, so they are consistent.
 //! Values are measured before they are fetched, which bounds memory on both sides.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use steadfast_rdb::TruncatedBytesWithFullLength;
+use steadfast_rdb::functions::decode_libraries;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
 use super::connection::{
     RedisAddressAndCredentials, RedisReplyPart, RedisSourceConnection, STRING_BYTES_MAX, encode_command,
 };
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
+use super::libraries::{LIBRARIES_BYTES_MAX, SourceLibraries};
 use super::rdb::decode_dumped_collection;
-use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
+use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::command::error::CliError;
 use crate::output::skipped::SkippedImportKeys;
 
@@ -51,8 +53,13 @@ pub(crate) struct RedisServerScanner {
     /// The command for a key's expiry time, or its TTL on older servers.
     expiry_command: &'static [u8],
     bar: ProgressBar,
-    /// Where the next page begins; nothing after the last one.
-    cursor: Option<String>,
+    /// The databases that are not scanned to their end, in order, and where the next page of the first begins.
+    databases: VecDeque<u64>,
+    cursor: String,
+    /// Whether the URL names a database, which then becomes database 0.
+    is_one_database: bool,
+    /// Where the keys of the page go.
+    target_database: u64,
     /// Keys of the page that are not read yet, with the sizes of their values.
     unread_keys: VecDeque<(Vec<u8>, RedisImportFetchMethod, u64)>,
     /// Keys of the page that are read.
@@ -66,6 +73,8 @@ pub(crate) struct RedisServerScanner {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RedisScanPosition {
     run: String,
+    #[serde(default)]
+    database: u64,
     cursor: String,
     /// What was left out before it.
     left: SkippedImportKeys,
@@ -102,32 +111,90 @@ impl RedisServerScanner {
             is_cluster_node: told("cluster_enabled:") == Some("1"),
             expiry_command: if tells_when { b"PEXPIRETIME" } else { b"PTTL" },
             bar: ProgressBar::hidden(),
-            cursor: Some("0".to_owned()),
+            databases: VecDeque::new(),
+            cursor: "0".to_owned(),
+            is_one_database: address.database.is_some(),
+            target_database: 0,
             unread_keys: VecDeque::new(),
             entries: VecDeque::new(),
             skipped: SkippedImportKeys::default(),
             pages: VecDeque::new(),
         };
-        for (database, keys) in info.lines().filter_map(parse_keyspace_info_line) {
-            if database == address.database.unwrap_or(0) {
-                server.estimated_keys = keys;
-            } else if address.database.is_none() {
-                server.skipped.add_unnamed(&format!("of database {database}"), keys);
-            }
-        }
+        let key_counts = info.lines().filter_map(parse_keyspace_info_line).collect();
+        server.choose_databases(address.database, told("run_id:").map(|_| key_counts)).map_err(failed)?;
         Ok(server)
     }
 
+    /// Lists the databases to scan: the one that is named, those with keys, or all if `INFO` has no counts.
+    fn choose_databases(&mut self, named: Option<u64>, key_counts: Option<BTreeMap<u64, u64>>) -> io::Result<()> {
+        let first = named.unwrap_or(0);
+        self.databases.push_back(first);
+        self.estimated_keys = key_counts.as_ref().and_then(|counts| counts.get(&first).copied()).unwrap_or(0);
+        if named.is_some() {
+            return Ok(());
+        }
+        let others = key_counts.unwrap_or_else(|| (1..=DATABASES.into()).map(|database| (database, 0)).collect());
+        for (&database, &keys) in others.range(1..) {
+            let exists = self.select(database)?.is_ok();
+            if exists && database < DATABASES.into() {
+                self.databases.push_back(database);
+                self.estimated_keys += keys;
+            } else if 0 < keys {
+                self.skipped.add_unnamed(&format!("of database {database}"), keys);
+            } else if exists {
+                self.skipped.add_other("any keys in databases from this one on", database.to_string().as_bytes());
+            }
+        }
+        Ok(())
+    }
+
+    /// Selects a database, or returns the server's refusal.
+    fn select(&mut self, database: u64) -> io::Result<Result<(), String>> {
+        let mut command = Vec::new();
+        encode_command(&mut command, &[b"SELECT", database.to_string().as_bytes()]);
+        self.connection.send(&command)?;
+        Ok(if let RedisReplyPart::Error(said) = self.connection.read_reply_part()? { Err(said) } else { Ok(()) })
+    }
+
+    /// Returns where the next page begins.
     pub(crate) fn start_position(&self) -> RedisScanPosition {
-        let cursor = self.cursor.clone().unwrap_or_default();
-        RedisScanPosition { run: self.run_id.clone(), cursor, left: self.skipped.clone() }
+        let (database, cursor) = (self.databases.front().copied().unwrap_or(0), self.cursor.clone());
+        RedisScanPosition { run: self.run_id.clone(), database, cursor, left: self.skipped.clone() }
     }
 
     /// Resumes from a position, showing progress on `bar`.
     pub(crate) fn resume_from(&mut self, place: RedisScanPosition, bar: ProgressBar) {
-        self.cursor = Some(place.cursor);
+        self.databases.retain(|database| place.database <= *database);
+        // Its database may have been emptied since.
+        if self.databases.front() == Some(&place.database) {
+            self.cursor = place.cursor;
+        }
         self.skipped = place.left;
         self.bar = bar;
+    }
+
+    /// Fetches the function libraries.
+    pub(crate) fn fetch_libraries(&mut self) -> Result<SourceLibraries, CliError> {
+        let failed = |error| server_io_error(&self.name, &error);
+        let (mut question, mut libraries) = (Vec::new(), SourceLibraries::default());
+        encode_command(&mut question, &[b"FUNCTION", b"DUMP"]);
+        self.connection.send(&question).map_err(failed)?;
+        // More than a cluster takes, so that it can be said which libraries do not fit.
+        let bytes_max = 16 * LIBRARIES_BYTES_MAX;
+        let codes = match self.connection.read_reply_part_truncating(bytes_max as u64).map_err(failed)? {
+            RedisReplyPart::String(dump) => decode_libraries(&dump.head, bytes_max).map_err(|error| error.to_string()),
+            // It is older than Redis 7.
+            RedisReplyPart::Error(said) if said.starts_with("ERR unknown") => Ok(Vec::new()),
+            RedisReplyPart::Error(said) => Err(said),
+            RedisReplyPart::Integer(_) | RedisReplyPart::Array(_) | RedisReplyPart::Nil => {
+                return Err(failed(unexpected_reply_error("FUNCTION DUMP")));
+            }
+        };
+        match codes {
+            Ok(codes) => codes.into_iter().for_each(|code| libraries.add(code.into(), &mut self.skipped)),
+            Err(why) => self.skipped.add_other("any function libraries, since FUNCTION DUMP failed", why.as_bytes()),
+        }
+        Ok(libraries)
     }
 
     pub(crate) fn skipped_keys(&self) -> &SkippedImportKeys {
@@ -148,16 +215,16 @@ impl RedisServerScanner {
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 self.bar.inc(1);
-                if let Some(lines) = entry.into_lines(&mut self.skipped) {
+                if let Some(lines) = entry.into_lines(self.target_database, &mut self.skipped) {
                     return Ok(Some(lines));
                 }
             } else if !self.unread_keys.is_empty() {
                 self.fetch_next_values().map_err(|error| server_io_error(&self.name, &error))?;
-            } else if let Some(cursor) = self.cursor.take() {
+            } else if !self.databases.is_empty() {
                 // Of pages between which there is no line the last one is enough.
                 self.pages.pop_back_if(|(before, _)| *before == lines);
-                let place = RedisScanPosition { run: self.run_id.clone(), cursor, left: self.skipped.clone() };
-                self.scan_page_and_queue_by_type(&place.cursor).map_err(|error| server_io_error(&self.name, &error))?;
+                let place = self.start_position();
+                self.scan_page_and_queue_by_type(&place).map_err(|error| server_io_error(&self.name, &error))?;
                 self.pages.push_back((lines, place));
             } else {
                 return Ok(None);
@@ -166,9 +233,11 @@ impl RedisServerScanner {
     }
 
     /// Scans the next page, with the types and sizes of its values.
-    fn scan_page_and_queue_by_type(&mut self, cursor: &str) -> io::Result<()> {
+    fn scan_page_and_queue_by_type(&mut self, place: &RedisScanPosition) -> io::Result<()> {
+        self.select(place.database)?.map_err(|said| io::Error::other(format!("it refuses SELECT: {said}")))?;
+        self.target_database = if self.is_one_database { 0 } else { place.database };
         let mut scan = Vec::new();
-        encode_command(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
+        encode_command(&mut scan, &[b"SCAN", place.cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
         self.connection.send(&scan)?;
         let reply = self.connection.read_reply_part()?;
         if let RedisReplyPart::Error(said) = reply {
@@ -179,14 +248,16 @@ impl RedisServerScanner {
         else {
             return Err(unexpected_reply_error("SCAN"));
         };
-        let next = String::from_utf8(next.head).map_err(io::Error::other)?;
-        self.cursor = Some(next).filter(|next| next != "0");
+        self.cursor = String::from_utf8(next.head).map_err(io::Error::other)?;
+        if self.cursor == "0" {
+            self.databases.pop_front();
+        }
         let (mut keys, mut questions) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let RedisReplyPart::String(key) = self.connection.read_reply_part()? else {
                 return Err(unexpected_reply_error("SCAN"));
             };
-            if (KEY_BYTES_MAX as u64) < key.len {
+            if (LONG_KEY_BYTES_MAX as u64) < key.len {
                 // Its name alone rules it out.
                 self.entries.push_back(skipped_key(key, RedisValue::Unimportable(String::new())));
                 continue;

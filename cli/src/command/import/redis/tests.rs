@@ -13,10 +13,14 @@ use crate::command::import::source::ImportSource;
 /// Of Redis 7: see `fixtures/make`.
 const SMALL: &[u8] = include_bytes!("fixtures/small.rdb");
 const LARGE: &[u8] = include_bytes!("fixtures/large.rdb");
+/// Of Redis 8.8 and Valkey 9.1: see `fixtures/make-current`.
+const REDIS: &[u8] = include_bytes!("fixtures/redis.rdb");
+const VALKEY: &[u8] = include_bytes!("fixtures/valkey.rdb");
 
 struct RdbReadResult {
     /// The lines, sorted.
     lines: Vec<String>,
+    libraries: Vec<Vec<u8>>,
     left: String,
     broken: Option<String>,
 }
@@ -27,7 +31,8 @@ fn read_rdb_file(file: &[u8]) -> RdbReadResult {
         std::iter::from_fn(|| dump.next_key_lines()).flatten().map(|line| line_to_text(&line)).collect();
     lines.sort();
     assert!(dump.next_key_lines().is_none(), "an end is an end");
-    RdbReadResult { lines, left: dump.skipped.stderr_message().unwrap_or_default(), broken: dump.error }
+    let libraries = dump.libraries.codes;
+    RdbReadResult { lines, libraries, left: dump.skipped.stderr_message().unwrap_or_default(), broken: dump.error }
 }
 
 fn line_to_text(line: &Line) -> String {
@@ -50,7 +55,7 @@ fn rdb_values_are_read_in_all_encodings() {
     let strings = strings.map(|(key, value)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"));
     for (file, big) in [(SMALL, true), (LARGE, false)] {
         assert!(steadfast_rdb::is_rdb(&file[..10]));
-        let RdbReadResult { mut lines, left, broken } = read_rdb_file(file);
+        let RdbReadResult { mut lines, left, broken, .. } = read_rdb_file(file);
         assert_eq!(broken, None);
         lines.retain(|line| !line.contains("\"items\""));
         let past = lines.iter().position(|line| line.contains("\"past\"")).expect("it is in the file");
@@ -59,17 +64,11 @@ fn rdb_values_are_read_in_all_encodings() {
         let mut expected = strings.to_vec();
         expected.push("{\"key\":\"binary\",\"value64\":\"_wANCg\"}".to_owned());
         expected.push("{\"key\":\"until\",\"value\":\"2100\",\"expires_at_ms\":4102444800000}".to_owned());
+        expected.push(r#"{"key":"elsewhere","db":3,"value":"x"}"#.to_owned());
+        expected.push(format!(r#"{{"key":"{}","value":"a long name"}}"#, "k".repeat(1_025)));
         expected.sort();
         assert_eq!(lines, expected);
-        let mut left: Vec<_> = left.lines().collect();
-        left.sort_unstable();
-        let long = format!("left out 1 key whose name has more than 1024 bytes: {}...", "k".repeat(64));
-        let mut expected = vec!["left out 1 key of database 3: elsewhere", &long];
-        if big {
-            expected.push("left out 1 key whose value has more than 1048576 bytes: big");
-        }
-        expected.sort_unstable();
-        assert_eq!(left, expected);
+        assert_eq!(left, if big { "left out 1 key whose value has more than 1048576 bytes: big" } else { "" });
     }
 }
 
@@ -88,10 +87,53 @@ fn rdb_import_skips_module_types() {
     let redis = read_rdb_file(&build_rdb_file("REDIS0013", &[beside, module, meta, last]));
     assert_eq!(redis.broken, None);
     assert_eq!(redis.lines, ["{\"key\":\"a\",\"value\":\"b\"}", "{\"key\":\"z\",\"value\":\"v\"}"]);
-    assert_eq!(redis.left, "left out 1 key of type ReJSON-RL: m");
+    let left = [
+        "left out what modules store outside keys: AAAAAAAAA",
+        "left out 1 key of type ReJSON-RL: m",
+        "left out what modules have attached to keys: a",
+    ];
+    assert_eq!(redis.left, left.join("\n"));
     let unknown = read_rdb_file(&build_rdb_file("REDIS0099", &[last, b"\x60\x01u\x01\x01", last]));
     let why = unknown.broken.expect("nobody knows where it ends");
     assert!(unknown.lines.len() == 1 && why.contains("type 96"), "{why}");
+}
+
+#[test]
+fn files_of_current_redis_and_valkey_are_read_with_all_databases_and_libraries() {
+    let beyond = "left out 1 key of database 16: beyond";
+    let of_redis = [
+        beyond,
+        "left out 1 key of type vectorset: vectors",
+        "left out 2 keys of type array: ",
+        "left out the ids by which XADD IDMP detects repeats in streams: once",
+    ];
+    for (file, records, expected) in [(REDIS, "55123230", &of_redis[..]), (VALKEY, "5512330", &[beyond][..])] {
+        let RdbReadResult { lines, libraries, left, broken } = read_rdb_file(file);
+        assert_eq!(broken, None);
+        assert!(lines.contains(&r#"{"key":"greeting","db":15,"value":"fifteen"}"#.to_owned()), "{lines:?}");
+        assert!(libraries.len() == 1 && libraries[0].starts_with(b"#!lua name=lib\n"));
+        let of =
+            |key: &str| line_fields(lines.iter().find(|line| line.contains(&format!("\"key\":\"{key}\""))).unwrap());
+        for hash in [of("small"), of("large")] {
+            let expiries = if hash[1] == "f" { "[4102444800000, 0]" } else { "[0, 4102444800000]" };
+            assert_eq!(hash[5], expiries);
+        }
+        assert_eq!(of("stream")[1..].iter().map(|record| &record[3..4]).collect::<String>(), records);
+        assert!(left.lines().count() == expected.len() && expected.iter().all(|it| left.contains(it)), "{left}");
+        // No damage makes it panic.
+        for (at, byte) in (9..file.len()).zip([0, 0x40, 0x81, 0xc3, 0xf3].into_iter().cycle()) {
+            read_rdb_file(&[&file[..at], &[byte], &file[at + 1..]].concat());
+        }
+    }
+}
+
+#[test]
+fn keys_of_slots_that_valkey_was_receiving_are_left_out() {
+    // "a" is in slot 15,495, and "b" in 3,300.
+    let file = build_rdb_file("VALKEY080", &[b"\xf3\x03job\x01\x7c\x87\x7c\x87", b"\0\x01a\x01v\0\x01b\x01v"]);
+    let RdbReadResult { lines, left, .. } = read_rdb_file(&file);
+    assert_eq!(lines, [r#"{"key":"b","value":"v"}"#]);
+    assert_eq!(left, "left out 1 key of slots that another node still owned: a");
 }
 
 #[test]
@@ -243,6 +285,23 @@ fn import_from_live_redis_reads_collections_with_dump() {
     assert!(decode_dumped_collection(&set).is_err(), "the checksum is wrong");
 }
 
+#[test]
+fn import_from_live_redis_reads_each_database_and_resumes_in_one() {
+    let (url, serving) = spawn_mock_redis(vec![("a", "string", b"1".to_vec(), -1)], true, 3);
+    let lines = [r#"{"key":"a","value":"1"}"#, r#"{"key":"a","db":5,"value":"1"}"#];
+    let mut server = RedisServerScanner::connect(&url).unwrap();
+    assert_eq!(scan_all_lines(&mut server, 0), lines);
+    assert_eq!(server.fetch_libraries().unwrap().codes, [b"code"]);
+    let (before, place) = server.resume_position(1).unwrap();
+    drop(server);
+    let mut resumed = RedisServerScanner::connect(&url).unwrap();
+    resumed.resume_from(place, ProgressBar::hidden());
+    assert_eq!(scan_all_lines(&mut resumed, before), lines[1..]);
+    drop(resumed);
+    assert_eq!(scan_all_lines(&mut RedisServerScanner::connect(&format!("{url}/5")).unwrap(), 0), lines[..1]);
+    serving.join().unwrap();
+}
+
 /// Name, type, value and expiry.
 type MockRedisKey = (&'static str, &'static str, Vec<u8>, i64);
 
@@ -298,7 +357,10 @@ fn mock_reply(args: &[&str], keys: &[MockRedisKey], knows_when: bool) -> Vec<u8>
     let integer = |number: i64| format!(":{number}\r\n").into_bytes();
     let of = |name: &str| keys.iter().find(|key| key.0 == name);
     match *args {
-        ["AUTH", "me", "secret"] | ["SELECT", "0"] => b"+OK\r\n".to_vec(),
+        ["AUTH", "me", "secret"] | ["SELECT", "0" | "5"] => b"+OK\r\n".to_vec(),
+        ["SELECT", _] => b"-NOPERM No permissions to access a database\r\n".to_vec(),
+        ["FUNCTION", "DUMP"] => bulk(&steadfast_rdb::functions::encode_libraries([&b"code"[..]])),
+        ["INFO"] if keys.len() == 1 => bulk(b"run_id:abc\r\ndb0:keys=1,expires=0\r\ndb5:keys=1,expires=0\r\n"),
         ["INFO"] => bulk(b"run_id:abc\r\ncluster_enabled:0\r\ndb0:keys=7,expires=1\r\ndb2:keys=3,expires=0\r\n"),
         ["SCAN", cursor, "COUNT", _] => {
             let begin: usize = cursor.parse().expect("a cursor of ours");

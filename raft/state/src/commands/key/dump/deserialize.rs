@@ -21,15 +21,26 @@ use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, entry_fits_value_size_limit};
 
-/// The latest version whose values are known to be the same.
-const RDB_VERSION_MAX: u16 = 12;
+/// The latest version that release 0.2 takes: Redis 7.4's.
+const RDB_VERSION_MAX_V0_2: u16 = 12;
+/// The latest of Redis whose values are known to be the same: 8.8's.
+const RDB_VERSION_MAX: u16 = 14;
+/// Valkey 9's.
+const VALKEY_RDB_VERSION: u16 = 80;
 /// A snapshot with a longer item could not be loaded.
 const LIMITS: RdbStringLimits =
     RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
 
+/// Whether release 0.2 refuses a payload for its version.
+pub(super) fn needs_v0_3(bytes: &[u8]) -> bool {
+    // Not parsed, which would compute the checksum once more.
+    let version = bytes.last_chunk::<10>().map(|[low, high, ..]| u16::from_le_bytes([*low, *high]));
+    version.is_some_and(|version| RDB_VERSION_MAX_V0_2 < version)
+}
+
 pub(super) fn decode_dump_payload(bytes: &[u8]) -> Result<KeyContent, Failure> {
     let payload = DumpPayload::parse(bytes).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
-    if RDB_VERSION_MAX < payload.version || !payload.is_intact {
+    if RDB_VERSION_MAX < payload.version && payload.version != VALKEY_RDB_VERSION || !payload.is_intact {
         return Err("DUMP payload version or checksum are wrong".into());
     }
     let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
@@ -37,14 +48,18 @@ pub(super) fn decode_dump_payload(bytes: &[u8]) -> Result<KeyContent, Failure> {
         let string = decoder.read_string().ok().filter(|string| string.is_whole());
         string.and_then(|it| Value::try_from(Bytes::from(it.head)).ok()).map(KeyContent::Value)
     } else {
-        read_collection(rdb_type, &mut decoder).map(KeyContent::Collection)
+        read_collection(rdb_type, payload.version, &mut decoder).map(KeyContent::Collection)
     };
     content.filter(|_| decoder.is_empty()).ok_or(limit::BAD_RESTORE_PAYLOAD)
 }
 
-fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Collection> {
+fn read_collection(rdb_type: u8, version: u16, decoder: &mut RdbDecoder<&[u8]>) -> Option<Collection> {
     // Listed here, so that a type which the decoder learns does not change what is applied.
     let encoding = match rdb_type {
+        RDB_TYPE_HASH_2.. if version == VALKEY_RDB_VERSION => RdbCollectionEncoding::new(rdb_type, true)?,
+        RDB_TYPE_STREAM_LISTPACKS_4 | RDB_TYPE_STREAM_LISTPACKS_5 if RDB_VERSION_MAX_V0_2 < version => {
+            RdbCollectionEncoding::new(rdb_type, false)?
+        }
         RDB_TYPE_LIST
         | RDB_TYPE_SET
         | RDB_TYPE_HASH
@@ -139,6 +154,15 @@ impl RestoredStreamBuilder {
                 let (consumer, delivered_at) = (self.consumer, LogTime(delivered_at_ms));
                 stream.assign_pending(self.group?, id_of(id), PendingEntry { consumer, delivered_at, delivery_count });
             }
+            RdbCollectionItem::ReleasedPending(id) => {
+                // Every pending entry has a consumer here. `XPENDING` in Redis shows the empty name for these too.
+                let known = stream.consumer(self.group?, b"");
+                self.consumer =
+                    stream.touch_consumer(self.group?, b"", known.map_or(LogTime(0), |it| it.seen_at)).number;
+                self.add(RdbCollectionItem::ConsumerPending(id))?;
+            }
+            // They serve only `XADD IDMP`, which is refused here.
+            RdbCollectionItem::ProducerIds => {}
             RdbCollectionItem::Element(_)
             | RdbCollectionItem::Field { .. }
             | RdbCollectionItem::Member { .. }
