@@ -76,6 +76,13 @@ impl ReadQuery for PagedRead {
         std::iter::empty()
     }
 
+    fn db(&self, _index: usize) -> Database {
+        match &self.query {
+            PagedQuery::Call(call) => call.db,
+            PagedQuery::Keys { db, .. } => *db,
+        }
+    }
+
     fn hit_flags(_reply: &PagedReply) -> impl Iterator<Item = bool> {
         std::iter::empty()
     }
