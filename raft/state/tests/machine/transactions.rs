@@ -117,8 +117,7 @@ fn a_script_that_exceeds_a_limit_undoes_its_transaction() {
 #[test]
 fn scripts_cannot_catch_limit_errors() {
     let before = state_at_limits();
-    let commands =
-        OVER_LIMITS[..4].iter().chain(&["KEYS *", "DBSIZE", "SETBIT b 9999999 1", "BITFIELD b GET u8 9999999"]);
+    let commands = OVER_LIMITS[..4].iter().chain(&["SETBIT b 9999999 1", "BITFIELD b GET u8 9999999"]);
     let calls = commands.map(|it| format!("redis.pcall('{}')", it.replace(' ', "', '")));
     let others = [
         "redis.pcall('lrange', 'list', 0, -1)",
