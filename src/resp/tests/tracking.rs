@@ -259,6 +259,10 @@ fn tracking_options_get_the_replies_of_redis() {
             "CLIENT TRACKING ON BCAST PREFIX ab",
             &format!("-ERR Prefix 'ab' overlaps with an existing prefix 'a'. {overlap}"),
         ),
+        (
+            "CLIENT TRACKING ON BCAST PREFIX bc PREFIX b",
+            &format!("-ERR Prefix 'bc' overlaps with another provided prefix 'b'. {overlap}"),
+        ),
         // It could not tell an invalidation from a reply.
         ("SET a 1\r\nGET a", "+OK $1 1"),
     ]);

@@ -284,7 +284,8 @@ fn check_prefixes_are_apart(known: &[Bytes], added: &[Bytes]) -> Result<(), Fail
     let Some((short, long)) = all.iter().zip(all.iter().skip(1)).find(|(short, long)| long.starts_with(short)) else {
         return Ok(());
     };
-    let (new, other) = if known.contains(short) { (long, short) } else { (short, long) };
+    let is_long_first = added.iter().find(|it| [*short, *long].contains(it) && !known.contains(it)) == Some(*long);
+    let (new, other) = if is_long_first { (long, short) } else { (short, long) };
     let which = if known.contains(other) { "an existing" } else { "another provided" };
     let (new, other) = (new.escape_ascii(), other.escape_ascii());
     Err(format!(
