@@ -280,18 +280,16 @@ impl RedisSession {
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
                 push_while(receiver, reply, &mut wire.replies, &mut wire.stream).await
             };
-            if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
-                self.port.stats().count_connection_command();
-                let open = Box::pin(self.login.node.stream_keys(
-                    self.db,
-                    args[1].clone(),
-                    Instant::now() + limits::TIMEOUT_MAX,
-                ));
-                return Box::pin(send_streamed(open, self.protocol, 0, wire)).await;
-            }
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
-            self.write_reply(&reply, wire);
-            reply
+            if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
+                let deadline = Instant::now() + limits::TIMEOUT_MAX;
+                let open = Box::pin(self.login.node.stream_keys(self.db, args[1].clone(), deadline));
+                Box::pin(send_streamed(open, self.protocol, 0, wire)).await?;
+                RedisReply::Done
+            } else {
+                self.write_reply(&reply, wire);
+                reply
+            }
         };
         drop(in_flight);
         if let Some(name) = command.map(|it| it.name).or_else(|| Some(CommandSpec::by_name(&args[0])?.1.name)) {

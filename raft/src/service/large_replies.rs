@@ -142,7 +142,7 @@ impl Node {
     ) -> Result<ShardResponse<ReplyStream>, Failure> {
         self.authorize(|rights| rights.check_call(&call)).map_err(CollectionViewError::from)?;
         let shard = self.shard_of_slot(call.slot().expect("a client's read concerns a key"))?;
-        let opened = self.open_reply_view(shard, PagedQuery::Call(call), consistency, &[], deadline).await?;
+        let opened = self.open_reply_view((shard, PagedQuery::Call(call)), consistency, &[], deadline).await?;
         if let Some(ReplyPart::Whole(RedisReply::Failed(why))) = opened.body.peek() {
             return Err(why.clone());
         }
@@ -206,8 +206,8 @@ impl Node {
         let turn = timeout_at(deadline, self.inner.large_replies.opening.lock()).await;
         let _turn = turn.or(Err(CollectionViewError::Overloaded))?;
         let (mut views, mut lens) = (Vec::new(), Vec::new());
-        for (shard, query) in queries {
-            let mut view = self.open_reply_view(shard, query, consistency, &views, deadline).await?.body;
+        for query in queries {
+            let mut view = self.open_reply_view(query, consistency, &views, deadline).await?.body;
             match view.next_part().await? {
                 ReplyPart::Begin { len, .. } => lens.push(len),
                 ReplyPart::Whole(RedisReply::Failed(why)) => return Err(why),

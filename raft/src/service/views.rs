@@ -242,8 +242,7 @@ impl Node {
     /// Runs a read at a replica, this node's if it can, which keeps the reply. `others` are the reader's open views.
     pub(super) async fn open_reply_view(
         &self,
-        shard: ShardId,
-        query: PagedQuery,
+        (shard, query): (ShardId, PagedQuery),
         consistency: ReadConsistency,
         others: &[ReplyView],
         deadline: Instant,
