@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use steadfast_codec::limits;
+use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::sys::net::PeerAddress;
 use steadfast_raft::transport::token::ClusterToken;
@@ -30,6 +30,10 @@ const SEGMENTS_MIN: u64 = 3;
 const SEGMENTS_MAX: u64 = 4_096;
 /// By default log entries take at most 1/N of the memory limit.
 const LOG_MEMORY_DIVISOR: u64 = 8;
+/// By default a request has at most 1/N of the memory limit: a node holds a few copies of it.
+const REQUEST_DIVISOR: u64 = 16;
+/// Lowest `request_bytes_max`: what release 0.2 took for a command on many keys.
+const REQUEST_BYTES_MIN: u64 = 8 << 20;
 /// Lowest memory limit that can be set.
 const LIMIT_BYTES_MIN: u64 = 256 << 20;
 /// Minimum memory for keys and values.
@@ -256,7 +260,31 @@ impl ConfigLayer {
             segments_max: usize::try_from(segments).expect("checked against a small bound"),
             log_memory_bytes_max: log_memory,
             memory_bytes_max: self.memory_max.map(|ByteSizeSetting(bytes)| bytes).or(memory),
+            request_limits: self.validated_request_limits(limit_bytes)?,
         })
+    }
+
+    /// Checks the limits of requests. Each of the two sizes defaults to what suits the other.
+    fn validated_request_limits(&self, limit_bytes: Option<u64>) -> Result<RequestLimits, ConfigError> {
+        let (default, lowest) = (RequestLimits::DEFAULT, RequestLimits::V0_2);
+        let [value, request] = [self.value_bytes_max, self.request_bytes_max].map(|set| set.map(|it| it.0));
+        let affordable = limit_bytes.map_or(u64::MAX, |limit| (limit / REQUEST_DIVISOR).max(REQUEST_BYTES_MIN));
+        let for_value = value.map_or(0, |value| value.saturating_mul(2));
+        let request = request.unwrap_or(affordable.min(default.request_bytes_max as u64).max(for_value));
+        let value = value.unwrap_or((request / 2).clamp(lowest.value_bytes_max as u64, default.value_bytes_max as u64));
+        let args = self.command_args_max.map_or(default.command_args_max as u64, |it| it.0);
+        let commands = self.transaction_commands_max.map_or(default.transaction_commands_max as u64, |it| it.0);
+
+        check_at_least("value_bytes_max", value, lowest.value_bytes_max as u64, "1MiB")?;
+        check_at_most("value_bytes_max", value, limits::LARGE_VALUE_BYTES_MAX as u64, "256MiB")?;
+        check_at_least("request_bytes_max", request, REQUEST_BYTES_MIN, "8MiB")?;
+        check_at_least("request_bytes_max", request, value + (1 << 20), "value_bytes_max + 1MiB")?;
+        check_at_most("request_bytes_max", request, limits::LARGE_REQUEST_BYTES_MAX as u64, "512MiB")?;
+        check_at_least("command_args_max", args, lowest.command_args_max as u64, "16384")?;
+        check_at_least("transaction_commands_max", commands, lowest.transaction_commands_max as u64, "1024")?;
+        let [value_bytes_max, request_bytes_max, command_args_max, transaction_commands_max] =
+            [value, request, args, commands].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+        Ok(RequestLimits { value_bytes_max, request_bytes_max, command_args_max, transaction_commands_max })
     }
 }
 

@@ -181,6 +181,25 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "bytes",
         "memory limit for log entries; at least 8MiB",
     ),
+    setting_without_flag(
+        "value_bytes_max",
+        "32MiB, at most half of `request_bytes_max`",
+        "bytes",
+        "[longest](limits.md#large-requests) string, collection item, stream entry or message; 1MiB to 256MiB",
+    ),
+    setting_without_flag(
+        "request_bytes_max",
+        "64MiB, at most a sixteenth of `memory_limit`; at least twice `value_bytes_max`",
+        "bytes",
+        "largest command or transaction; above `value_bytes_max`, and 8MiB to 512MiB",
+    ),
+    setting_without_flag("command_args_max", "1048576", "count", "most arguments of a command; at least 16384"),
+    setting_without_flag(
+        "transaction_commands_max",
+        "100000",
+        "count",
+        "most commands of a Redis transaction; at least 1024",
+    ),
 ];
 
 pub(super) fn unknown_key_hint(message: &str) -> String {

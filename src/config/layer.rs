@@ -27,7 +27,9 @@ Every flag is also an environment variable and a settings file key: --memory-max
 STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the environment, which
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
 election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
-redis_timeout_ms (4000), redis_close_on_timeout (false).
+redis_timeout_ms (4000), redis_close_on_timeout (false),
+value_bytes_max (32MiB), request_bytes_max (64MiB), command_args_max (1048576),
+transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
 
 SIGTERM transfers leadership and stops the node within 8 seconds; a second one stops it at once.";
@@ -169,6 +171,18 @@ pub(crate) struct ConfigLayer {
     /// Bytes of log entries kept in memory.
     #[arg(skip)]
     pub(crate) log_memory_bytes_max: Option<ByteSizeSetting>,
+    /// Bytes of the longest value.
+    #[arg(skip)]
+    pub(crate) value_bytes_max: Option<ByteSizeSetting>,
+    /// Bytes of the largest command or transaction.
+    #[arg(skip)]
+    pub(crate) request_bytes_max: Option<ByteSizeSetting>,
+    /// Most arguments of a command.
+    #[arg(skip)]
+    pub(crate) command_args_max: Option<IntegerSetting>,
+    /// Most commands of a transaction.
+    #[arg(skip)]
+    pub(crate) transaction_commands_max: Option<IntegerSetting>,
 }
 
 impl ConfigLayer {
@@ -240,6 +254,10 @@ impl ConfigLayer {
             segment_bytes: self.segment_bytes.or(below.segment_bytes),
             segments_max: self.segments_max.or(below.segments_max),
             log_memory_bytes_max: self.log_memory_bytes_max.or(below.log_memory_bytes_max),
+            value_bytes_max: self.value_bytes_max.or(below.value_bytes_max),
+            request_bytes_max: self.request_bytes_max.or(below.request_bytes_max),
+            command_args_max: self.command_args_max.or(below.command_args_max),
+            transaction_commands_max: self.transaction_commands_max.or(below.transaction_commands_max),
         }
     }
 }

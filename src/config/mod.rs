@@ -149,6 +149,10 @@ mod tests {
             ("segment_bytes", "32MiB"),
             ("segments_max", "9"),
             ("log_memory_bytes_max", "64MiB"),
+            ("value_bytes_max", "2MiB"),
+            ("request_bytes_max", "9MiB"),
+            ("command_args_max", "20000"),
+            ("transaction_commands_max", "2000"),
         ];
         let file: String = settings.map(|(key, value)| format!("{key} = \"{value}\"\n")).concat();
         let from_file = load_config(&file, &[], &[]).expect("good settings");
@@ -163,6 +167,12 @@ mod tests {
             segments_max: 9,
             log_memory_bytes_max: 64 << 20,
             memory_bytes_max: Some(1 << 30),
+            request_limits: limits::RequestLimits {
+                value_bytes_max: 2 << 20,
+                request_bytes_max: 9 << 20,
+                command_args_max: 20_000,
+                transaction_commands_max: 2_000,
+            },
         };
         assert_eq!((from_file.settings, from_file.zone.as_deref()), (expected, Some("eu-west-1a")));
         assert_eq!(from_file.seeds, ["a:3", "b:4"].map(|seed| PeerAddress(seed.to_owned())));
@@ -249,6 +259,21 @@ mod tests {
         assert_eq!(bounds(8, ""), (Some(1), 8));
         assert_eq!(bounds(512, "log_memory_bytes_max = \"256MiB\""), (Some(64), 256));
         assert_eq!(bounds(512, "memory_max = \"1GiB\""), (Some(1024), 64), "who says so knows why");
+    }
+
+    #[test]
+    fn request_sizes_default_to_what_memory_and_the_other_size_allow() {
+        let load = |file: &str| load_config(&format!("data = \"d\"\n{file}"), &[], &[]);
+        let mib = |file: &str| {
+            let limits = load(file).expect("good settings").settings.request_limits;
+            (limits.value_bytes_max >> 20, limits.request_bytes_max >> 20)
+        };
+        assert_eq!(mib("memory_limit = \"1GiB\""), (32, 64));
+        assert_eq!(mib("memory_limit = \"256MiB\""), (8, 16));
+        assert_eq!(mib("value_bytes_max = \"100MiB\""), (100, 200));
+        assert_eq!(mib("request_bytes_max = \"10MiB\""), (5, 10));
+        assert_config_error(load("value_bytes_max = \"1GiB\""), &["value_bytes_max", "256MiB"]);
+        assert_config_error(load("value_bytes_max = \"9MiB\"\nrequest_bytes_max = \"9MiB\""), &["request_bytes_max"]);
     }
 
     #[test]
@@ -391,7 +416,7 @@ mod tests {
     fn client_and_server_agree_on_limits_and_slots() {
         use steadfast_cli::api;
         use steadfast_codec::types::{Key, Slot};
-        assert_eq!(limits::VALUE_BYTES_MAX, api::VALUE_BYTES_MAX);
+        assert_eq!(limits::LARGE_VALUE_BYTES_MAX, api::VALUE_BYTES_MAX);
         assert_eq!(limits::KEY_BYTES_MAX, api::KEY_BYTES_MAX);
         assert_eq!(limits::READ_TIMEOUT_DEFAULT, api::READ_TIMEOUT_DEFAULT);
         assert_eq!(limits::WRITE_TIMEOUT_DEFAULT, api::WRITE_TIMEOUT_DEFAULT);

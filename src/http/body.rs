@@ -13,19 +13,21 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
 use serde::de::DeserializeOwned;
 use steadfast_cli::api::problem::Problem;
+use steadfast_codec::types::Value;
+use steadfast_raft::service::Node;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
 
 /// Maximum body size where none is needed.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
-/// Maximum unread remainder to discard: the size of the largest value.
+/// Maximum unread remainder to discard.
 const DRAIN_BYTES_MAX: u64 = 1 << 20;
 /// Timeout for discarding it, which delays the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -214,6 +216,20 @@ pub(super) async fn read_body(body: Body, bytes_max: usize, deadline: Instant) -
         return Err(body_too_large_error(bytes_max));
     }
     timeout_at(deadline, collect_chunks(body, bytes_max)).await.unwrap_or_else(|_elapsed| Err(body_timeout_error()))
+}
+
+/// Reads a body that is a value, or a message.
+pub(super) async fn read_value(body: Body, node: &Node, deadline: Instant) -> Result<Value, Box<Problem>> {
+    let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let bytes_max = node.request_limits_for(declared, deadline).await.value_bytes_max;
+    match read_body(body, bytes_max, deadline).await {
+        Ok(bytes) => Ok(Value::try_from(bytes).expect("the setting is bounded")),
+        Err(problem) if problem.status == StatusCode::PAYLOAD_TOO_LARGE => {
+            let detail = format!("the body has more than {bytes_max} bytes{}", node.request_limits_hint());
+            Err(ErrorCode::TooLarge.with_hint(detail, "send a smaller value, or raise value_bytes_max"))
+        }
+        Err(problem) => Err(problem),
+    }
 }
 
 /// Copies chunks into one buffer as they come: a list of tiny ones would take many times their size.

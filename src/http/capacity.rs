@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::problem::ErrorCode;
 use super::response::HttpHandlerResult;
 use crate::listener::{CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS};
-use crate::memory::ClientMemoryPools;
+use crate::memory::{ClientMemoryPools, PERMIT_BYTES};
 
 /// File descriptors that it takes to serve the most connections, the node's own included.
 pub(crate) const FILES_WANTED: u64 = (CONNECTIONS_MAX + SPARE_CONNECTIONS) as u64 + limits::FILES_RESERVED;
@@ -40,6 +40,9 @@ pub(super) struct HttpResourceBudgets {
     pages: Semaphore,
     /// A permit for each JSON value of the requests in progress.
     pub(super) json_values: Arc<Semaphore>,
+    /// For values over [`limits::VALUE_BYTES_MAX`], so that other bodies need not wait for them. As large as the budget
+    /// of those.
+    pub(super) large_values: Arc<Semaphore>,
     /// A permit for each window of an import.
     pub(super) import_windows: Arc<Semaphore>,
 }
@@ -55,6 +58,7 @@ impl HttpResourceBudgets {
         Arc::new(Self {
             responses: ResponseBudget::new(Arc::clone(&connections), &memory),
             connections,
+            large_values: Arc::new(Semaphore::new(memory.http.bytes / PERMIT_BYTES)),
             memory,
             pages: Semaphore::new(PAGES_MAX),
             json_values: Arc::new(Semaphore::new(values)),

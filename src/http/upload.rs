@@ -4,7 +4,7 @@
 //! are counted and reserved too, because a value of two bytes takes a hundred when parsed. Small
 //! requests never wait.
 //!
-//! Bytes and values have separate budgets, taken in this order, so requests cannot deadlock.
+//! Bytes, large values and JSON values have separate budgets, taken in this order, so requests cannot deadlock.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,6 +52,8 @@ struct MemoryReservingRequestBody {
     read_bytes: u64,
     /// The budget of bytes and the permits to take from it, until they are taken.
     bytes: Option<(Arc<Semaphore>, u32)>,
+    /// The same for a body that may turn out to be a large value.
+    large: Option<(Arc<Semaphore>, u32)>,
     /// The budget of values and their count, for JSON, until they are taken.
     values: Option<(Arc<Semaphore>, JsonValueCounter)>,
     reserving: Option<BoxFuture<'static, ()>>,
@@ -82,12 +84,17 @@ impl BodyReservation {
             return None;
         }
         let permits = u32::try_from(bytes / PERMIT_BYTES as u64).expect("a few MiB");
+        // One that exceeds its whole budget takes all of it.
+        let declared = body.size_hint().upper().unwrap_or(u64::MAX).min(limits::LARGE_VALUE_BYTES_MAX as u64);
+        let large = u32::try_from(declared.min(capacity.memory.http.bytes as u64) / PERMIT_BYTES as u64);
+        let is_large = !is_json && bytes_max < body.size_hint().lower();
         let upload = Self { route: route.name, progress: Arc::default() };
         *body = Body::new(MemoryReservingRequestBody {
             body: std::mem::take(body),
             upload: upload.clone(),
             read_bytes: 0,
-            bytes: Some((Arc::clone(&capacity.memory.http.permits), permits)),
+            bytes: (!is_large).then(|| (Arc::clone(&capacity.memory.http.permits), permits)),
+            large: (!is_json).then(|| (Arc::clone(&capacity.large_values), large.expect("some MiB"))),
             values: is_json.then(|| (Arc::clone(&capacity.json_values), JsonValueCounter::default())),
             reserving: None,
             has_ended: false,
@@ -166,6 +173,10 @@ impl HttpBody for MemoryReservingRequestBody {
                 this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(budget, count));
             } else if SMALL_BYTES < this.read_bytes.saturating_add(this.body.size_hint().lower())
                 && let Some((budget, permits)) = this.bytes.take()
+            {
+                this.reserving = Some(this.upload.reserve(budget, permits));
+            } else if (limits::VALUE_BYTES_MAX as u64) < this.read_bytes.saturating_add(this.body.size_hint().lower())
+                && let Some((budget, permits)) = this.large.take()
             {
                 this.reserving = Some(this.upload.reserve(budget, permits));
             } else if let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) {

@@ -201,6 +201,7 @@ pub(super) fn is_acl_or_space_refusal(error: &RequestError) -> bool {
                 | RequestRefusal::DiskFull { .. }
                 | RequestRefusal::MemoryFull { .. }
                 | RequestRefusal::KeyFull { .. }
+                | RequestRefusal::TooLarge { .. }
         )
     )
 }

@@ -26,10 +26,11 @@ use std::time::Duration;
 use steadfast_codec::limits;
 
 use super::clients::{RedisClientDisconnected, RedisClientInfo, RedisClientRegistry};
-use super::parser::COMMAND_BYTES_MAX;
 use crate::listener::{ClientMemoryBudget, MemoryReservation, SMALL_BYTES, SlowClientTimeBudget};
 use crate::memory::ClientMemoryPools;
 
+/// The budget of commands has an overflow permit for each so many of its bytes.
+const OVERFLOW_PERMIT_BYTES: usize = 8 << 20;
 /// Bytes reserved beyond what a command is known to need: the lengths of its later arguments are still to come.
 const COMMAND_HEADROOM_BYTES: usize = 256 << 10;
 /// Most bytes of one client's unsent replies.
@@ -69,7 +70,7 @@ impl RedisPortMemoryBudgets {
         let budget = ClientMemoryBudget::new;
         let ClientMemoryPools { redis, redis_replies, redis_parked, redis_in_flight, .. } = memory;
         Self {
-            commands: budget(redis, redis.bytes / COMMAND_BYTES_MAX),
+            commands: budget(redis, redis.bytes / OVERFLOW_PERMIT_BYTES),
             replies: budget(redis_replies, redis_replies.bytes / (4 * limits::REPLY_BYTES_MAX)),
             backlog: budget(&memory.redis_backlog, 0),
             parked: budget(redis_parked, 0),
@@ -280,10 +281,10 @@ mod tests {
     async fn clients_that_all_need_more_memory_do_not_deadlock() {
         let mut clients = test_connections(16);
         assert!(clients.iter_mut().all(|it| it.try_reserve_input(MIB - COMMAND_HEADROOM_BYTES)));
-        let mut receive = |at: usize| clients[at].reserve_input(COMMAND_BYTES_MAX).now_or_never();
+        let mut receive = |at: usize| clients[at].reserve_input(8 * MIB).now_or_never();
         assert_eq!([0, 1, 2].map(&mut receive), [Some(Ok(())), Some(Ok(())), None]);
         clients[0].release_commands(0, 0);
-        assert_eq!(clients[2].reserve_input(COMMAND_BYTES_MAX).now_or_never(), Some(Ok(())));
+        assert_eq!(clients[2].reserve_input(8 * MIB).now_or_never(), Some(Ok(())));
     }
 
     #[tokio::test]

@@ -56,7 +56,7 @@ async fn serve_commands<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut parser = RespParser::default();
+    let mut parser = RespParser::new(port.node.tuning().request_limits);
     loop {
         wire.stream.is_allowed = !session.needs_login();
         let ParsedPipeline { requests, error: broken } = wire.parse_buffered(&mut parser, session.needs_login());

@@ -6,7 +6,9 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
+use steadfast_codec::types::Value;
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::service::Node;
 use steadfast_state::commands::args::CommandArity;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::commands::script::is_evalsha;
@@ -76,7 +78,7 @@ impl RedisSession {
                     self.authorize_and_classify(args)
                 }
                 RespRequest::Command(args) => self.authorize_and_classify(args),
-                RespRequest::TooLarge { name } => self.reject_too_large(&name),
+                RespRequest::TooLarge { name, why } => self.reject_too_large(&name, &why),
             };
             self.track(&dispatch);
             match dispatch {
@@ -260,7 +262,9 @@ impl RedisSession {
             wire.memory.reserve_replies(reply_bytes_max).await?;
         }
         // Check again: the client controls how long it has taken to get here.
-        if let Err(why) = COMMANDS.check_acl_for_command(self, args) {
+        if let Err(why) =
+            COMMANDS.check_acl_for_command(self, args).and_then(|()| check_size(command, args, &self.port.node))
+        {
             self.mark_transaction_failed(&args[0], &args[1..]);
             self.write_reply(&why.into(), wire);
             return Ok(());
@@ -303,11 +307,9 @@ impl RedisSession {
         wire.replies.put(reply, self.protocol);
     }
 
-    fn reject_too_large(&mut self, name: &[u8]) -> ClassifiedRedisCommand {
+    fn reject_too_large(&mut self, name: &[u8], why: &str) -> ClassifiedRedisCommand {
         self.mark_transaction_failed(name, &[]);
-        let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
-        let why = format!("the command is too long: a word has at most {bytes} bytes, and all have {in_all}");
-        ClassifiedRedisCommand::Refused(Failure::from(why))
+        ClassifiedRedisCommand::Refused(format!("the command is too long: {why}").into())
     }
 
     fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
@@ -396,7 +398,7 @@ impl RedisSession {
                 drop(self.port.node.load_script(text).await);
             }
             let call = self.parse_for_transaction(command, args);
-            let queued = call.and_then(|call| self.transaction.enqueue(call, args));
+            let queued = call.and_then(|call| self.transaction.enqueue(call, args, &self.port.node));
             let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
             return queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()));
         }
@@ -455,6 +457,24 @@ impl RedisSession {
             parsed => parsed.map(Some),
         }
     }
+}
+
+/// Refuses a large connection command, unless it only passes a value on: the node keeps or searches for the words of
+/// the others.
+fn check_size(command: Option<&ConnectionCommandSpec>, args: &[Bytes], node: &Node) -> Result<(), Failure> {
+    const WORD_BYTES_MAX: usize = limits::ENTRY_BYTES_MAX;
+    const BYTES_MAX: usize = 4 * WORD_BYTES_MAX;
+    let Some(command) = command else { return Ok(()) };
+    if command.has_flag(ConnectionCommandFlag::Publishes) || command.name == "ECHO" {
+        let value = Value::within(args[args.len() - 1].clone(), node.request_limits().value_bytes_max);
+        return value.map(drop).map_err(|why| Failure::from(why).with_suffix(node.request_limits_hint()));
+    }
+    let lengths = || args.iter().map(Bytes::len);
+    if lengths().any(|len| WORD_BYTES_MAX < len) || BYTES_MAX < lengths().sum() {
+        let why = format!("a word has at most {WORD_BYTES_MAX} bytes, and all have {BYTES_MAX}");
+        return Err(format!("the command is too long: {why}").into());
+    }
+    Ok(())
 }
 
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is

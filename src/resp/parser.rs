@@ -11,15 +11,13 @@
 use std::mem::size_of;
 
 use bytes::{Buf, Bytes, BytesMut};
-use steadfast_codec::limits;
+use steadfast_codec::limits::RequestLimits;
 use steadfast_state::commands::args::parse_integer;
 
 /// Longest line: a length header or an inline command.
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Longest argument that is discarded; announcing a longer one closes the connection.
 const SKIPPED_BYTES_MAX: i64 = 512 << 20;
-/// Most memory for one command's arguments.
-pub(super) const COMMAND_BYTES_MAX: usize = 8 << 20;
 /// Memory that an argument takes besides its bytes: its place in a growing list, or an allocation of its own.
 const ARG_OVERHEAD_BYTES: usize = 2 * size_of::<Bytes>();
 /// Memory that a command takes besides its arguments, on its way through a pipeline.
@@ -34,8 +32,8 @@ const ANONYMOUS_ARG_BYTES_MAX: i64 = 16 << 10;
 pub(super) enum RespRequest {
     /// A parsed command, not yet validated. Never empty.
     Command(Vec<Bytes>),
-    /// The command or one argument was too large, and was discarded.
-    TooLarge { name: Bytes },
+    /// The command exceeded a setting, which `why` names, and was discarded.
+    TooLarge { name: Bytes, why: String },
 }
 
 pub(super) fn args_memory_bytes(args: &[Bytes]) -> usize {
@@ -58,14 +56,15 @@ pub(super) enum RespProtocolError {
 /// What has been read of the next command.
 #[derive(Debug, Default)]
 pub(super) struct RespParser {
+    limits: RequestLimits,
     args: Vec<Bytes>,
     args_left: usize,
     /// Bytes of the arguments so far.
     bytes: usize,
     /// Bytes to throw away next.
     skip: usize,
-    /// The name of the command, if it is being discarded.
-    too_large: Option<Bytes>,
+    /// Set while the command is being discarded.
+    too_large: Option<RespRequest>,
     /// The memory that the command takes with its next argument, if that is known.
     command_memory_needed: usize,
     /// Bytes missing from the current argument, if its length is known.
@@ -75,6 +74,10 @@ pub(super) struct RespParser {
 }
 
 impl RespParser {
+    pub(super) fn new(limits: RequestLimits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     /// Parses the next command from the front of `input`. `None`: more input is needed, or more than `room_bytes` of
     /// memory: see [`RespParser::command_memory_needed`].
     pub(super) fn parse_next(
@@ -94,9 +97,8 @@ impl RespParser {
                 }
             }
             if self.args_left == 0 && (!self.args.is_empty() || self.too_large.is_some()) {
-                let Self { args, too_large, .. } = std::mem::take(self);
-                let request = too_large.map_or(RespRequest::Command(args), |name| RespRequest::TooLarge { name });
-                return Ok(Some(request));
+                let Self { args, too_large, .. } = std::mem::replace(self, Self::new(self.limits));
+                return Ok(Some(too_large.unwrap_or(RespRequest::Command(args))));
             }
             let went_on = if 0 < self.args_left {
                 self.parse_next_arg(input, needs_login, room_bytes)?
@@ -176,12 +178,15 @@ impl RespParser {
         }
         let len = usize::try_from(len).expect("it is not negative");
         let (args, bytes) = (self.args.len() + 1, self.bytes + len);
-        let is_too_large = limits::VALUE_BYTES_MAX < len || COMMAND_BYTES_MAX < bytes + args * size_of::<Bytes>();
-        if self.too_large.is_some() || is_too_large {
-            input.advance(line);
+        if self.too_large.is_none()
+            && let Some(why) = self.exceeded_limit(len)
+        {
             let args = std::mem::take(&mut self.args);
             let name = args.first().map_or(&[][..], |name| &name[..name.len().min(NAME_BYTES_MAX)]);
-            self.too_large.get_or_insert_with(|| Bytes::copy_from_slice(name));
+            self.too_large = Some(RespRequest::TooLarge { name: Bytes::copy_from_slice(name), why });
+        }
+        if self.too_large.is_some() {
+            input.advance(line);
             (self.skip, self.command_memory_needed) = (len + 2, 0);
         } else {
             self.command_memory_needed = command_memory_bytes(args, bytes);
@@ -199,6 +204,23 @@ impl RespParser {
         }
         self.args_left -= 1;
         Ok(true)
+    }
+
+    /// Says which limit the command exceeds, if its next argument has `len` bytes.
+    fn exceeded_limit(&self, len: usize) -> Option<String> {
+        let RequestLimits { value_bytes_max, request_bytes_max, command_args_max, .. } = self.limits;
+        // A dump holds a whole collection.
+        let is_dump = || self.args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"RESTORE"));
+        let words = self.args.len() + self.args_left - 1;
+        if value_bytes_max < len && !is_dump() {
+            Some(format!("a word has {len} bytes, and value_bytes_max is {value_bytes_max}"))
+        } else if request_bytes_max < self.bytes + len {
+            Some(format!("it has more bytes than request_bytes_max, which is {request_bytes_max}"))
+        } else if command_args_max < words && !self.args.is_empty() {
+            Some(format!("it has {words} words, and command_args_max is {command_args_max}"))
+        } else {
+            None
+        }
     }
 
     /// Parses the number after the first line's type byte, and returns it with the line's length. The number is `None`
@@ -337,12 +359,14 @@ mod tests {
 
     use super::*;
 
+    const LIMITS: RequestLimits = RequestLimits { command_args_max: 20_000, ..RequestLimits::V0_2 };
+
     /// A parsed stream: its commands, and how it ended.
     type ParsedStream = (Vec<String>, Option<RespProtocolError>);
 
     /// Parses a stream that arrives in these pieces, and checks the parser's memory limit.
     fn parse_chunks<'a>(pieces: impl Iterator<Item = &'a [u8]>, needs_login: bool) -> ParsedStream {
-        let (mut parser, mut input, mut requests) = (RespParser::default(), BytesMut::new(), vec![]);
+        let (mut parser, mut input, mut requests) = (RespParser::new(LIMITS), BytesMut::new(), vec![]);
         for piece in pieces {
             input.extend_from_slice(piece);
             loop {
@@ -357,9 +381,10 @@ mod tests {
                     Err(error) => return (requests, Some(error)),
                 }
             }
-            let kept: usize = parser.args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum();
-            assert!(kept <= COMMAND_BYTES_MAX && parser.args.capacity() <= 2 * parser.args.len().max(16));
-            assert!(input.len() + parser.missing_bytes() <= LINE_BYTES_MAX.max(limits::VALUE_BYTES_MAX + 64));
+            let kept: usize = parser.args.iter().map(Bytes::len).sum();
+            assert!(parser.args.len() <= LIMITS.command_args_max + 1);
+            assert!(kept <= LIMITS.request_bytes_max && parser.args.capacity() <= 2 * parser.args.len().max(16));
+            assert!(input.len() + parser.missing_bytes() <= LINE_BYTES_MAX.max(LIMITS.value_bytes_max + 64));
         }
         (requests, None)
     }
@@ -417,13 +442,13 @@ mod tests {
 
     #[test]
     fn an_oversized_command_is_discarded_without_buffering() {
-        let len = limits::VALUE_BYTES_MAX + 1;
+        let len = LIMITS.value_bytes_max + 1;
         let mut stream = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n").into_bytes();
         stream.extend(std::iter::repeat_n(b'v', len));
         stream.extend(b"\r\nPING\r\n");
         assert_eq!(parse_chunks(stream.chunks(60_000), false), (vec!["too large".into(), "PING".into()], None));
         // Many words take memory, however short they are.
-        let args = COMMAND_BYTES_MAX / size_of::<Bytes>() + 1;
+        let args = LIMITS.command_args_max + 2;
         let stream = [format!("*{args}\r\n"), "$0\r\n\r\n".repeat(args), "PING\r\n".into()].concat();
         let found = parse_chunks(stream.as_bytes().chunks(60_000), false);
         assert_eq!(found, (vec!["too large".into(), "PING".into()], None));

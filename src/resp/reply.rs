@@ -306,6 +306,7 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
     };
     let kind = match refusal {
         RequestRefusal::OverLimit(violation) => return Failure::from(&**violation),
+        RequestRefusal::TooLarge { .. } => FailureKind::Limit,
         RequestRefusal::Forbidden { .. } => FailureKind::NoPermission,
         RequestRefusal::Bootstrapping { .. } => FailureKind::Loading,
         RequestRefusal::NoCluster | RequestRefusal::NoLeader { .. } | RequestRefusal::Halted { .. } => {

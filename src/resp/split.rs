@@ -12,7 +12,7 @@ use super::reply::is_definitely_not_applied;
 
 #[derive(Debug)]
 pub(super) struct CrossSlotSplitCommand {
-    /// For each slot, the calls to run atomically: several only if one cannot take all its keys.
+    /// For each slot, the calls to run atomically: several only if one cannot take all its keys, as before 0.3.
     pub(super) parts: Vec<Vec<RedisCall>>,
     pub(super) merge: CrossSlotReplyMerge,
 }
@@ -47,7 +47,9 @@ pub(super) fn split_by_slot(
         return Ok(None);
     }
     // Callers of `MSET` count on all or nothing wherever that is possible.
-    let is_long = limits::CALL_ARGS_MAX < args.len() && operation.name != "MSET";
+    let is_long = limits::CALL_ARGS_MAX < args.len()
+        && port.node.request_limits().command_args_max < args.len()
+        && operation.name != "MSET";
     if !is_long && (!is_apart || port.node.allows_cross_slot()) {
         return Ok(None);
     }
@@ -57,10 +59,10 @@ pub(super) fn split_by_slot(
         let args = keys.iter().flat_map(|(_, at)| &args[at * step..][..step]);
         port.node.validate_call(db, number, args.cloned().collect())
     };
-    let mut parts = Vec::new();
+    let (mut parts, request_limits) = (Vec::new(), port.node.request_limits());
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {
-        let calls = keys.chunks(limits::CALL_ARGS_MAX / step).map(call);
-        match calls.collect::<Result<_, _>>().and_then(check_calls_fit_one_log_entry) {
+        let calls = keys.chunks(request_limits.command_args_max / step).map(call);
+        match calls.collect::<Result<_, _>>().and_then(|it| check_calls_fit(it, request_limits.request_bytes_max)) {
             Ok(calls) => parts.push(calls),
             // Torn values would be a wrong result. Programs that clear or count keys in bulk would rather go on.
             Err(why) if matches!(operation.name, "MGET" | "MSET") => return Err(why),
@@ -79,9 +81,9 @@ pub(super) fn split_by_slot(
     Ok(Some(CrossSlotSplitCommand { parts, merge }))
 }
 
-/// Checks that a slot's calls fit into one log entry.
-fn check_calls_fit_one_log_entry(calls: Vec<RedisCall>) -> Result<Vec<RedisCall>, Failure> {
-    let (bytes, bytes_max) = (calls.iter().map(RedisCall::encoded_bytes).sum(), limits::TRANSACTION_BYTES_MAX);
+/// Checks that a slot's calls fit into one request.
+fn check_calls_fit(calls: Vec<RedisCall>, bytes_max: usize) -> Result<Vec<RedisCall>, Failure> {
+    let bytes = calls.iter().map(RedisCall::encoded_bytes).sum();
     if bytes_max < bytes {
         let why = format!(
             "the command has {bytes} bytes for one slot, and may have {bytes_max}; nothing was changed, so send several"

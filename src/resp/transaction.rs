@@ -24,7 +24,6 @@ const WATCHED_MEMORY_BYTES: usize = 128;
 /// Bytes reserved for it in a log entry, besides its name.
 const WATCHED_ENTRY_BYTES: usize = 22;
 
-const TOO_LONG: &str = "the transaction is too long";
 const EARLIER_ERRORS: Failure =
     Failure::from_static(FailureKind::Discarded, "Transaction discarded because of previous errors.");
 const WATCH_FAILED: Failure = Failure::from_static(
@@ -148,9 +147,10 @@ impl MultiState {
         }
     }
 
-    /// Returns the bytes that the watched keys leave in a log entry.
-    fn calls_bytes_max(&self) -> usize {
-        limits::TRANSACTION_BYTES_MAX - self.watched_bytes - WATCHED_ENTRY_BYTES * self.watched.len()
+    /// Returns the bytes that the watched keys leave of a request.
+    fn calls_bytes_max(&self, node: &Node) -> usize {
+        let watched_bytes = self.watched_bytes + WATCHED_ENTRY_BYTES * self.watched.len();
+        node.request_limits().request_bytes_max.saturating_sub(watched_bytes)
     }
 
     fn memory_bytes(&self) -> usize {
@@ -213,8 +213,8 @@ impl MultiState {
     }
 
     /// Queues a command of the open transaction: its call, or else its words for the connection to answer.
-    pub(super) fn enqueue(&mut self, call: Option<RedisCall>, args: &[Bytes]) -> Result<(), Failure> {
-        let calls_bytes_max = self.calls_bytes_max();
+    pub(super) fn enqueue(&mut self, call: Option<RedisCall>, args: &[Bytes], node: &Node) -> Result<(), Failure> {
+        let calls_bytes_max = self.calls_bytes_max(node);
         let queue = self.queue.as_mut().ok_or("there is no transaction")?;
         if queue.aborted.is_some() {
             return Ok(());
@@ -222,8 +222,12 @@ impl MultiState {
         let place = queue.calls.len() + queue.deferred.len();
         let own_bytes = || args.iter().map(Bytes::len).sum();
         queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisCall::encoded_bytes);
-        if place == limits::BATCH_CALLS_MAX || calls_bytes_max < queue.entry_bytes {
-            return Err(TOO_LONG.into());
+        let commands_max = node.request_limits().transaction_commands_max;
+        if commands_max <= place {
+            return Err(too_long_error(node, "transaction_commands_max", commands_max));
+        }
+        if calls_bytes_max < queue.entry_bytes {
+            return Err(too_long_error(node, "request_bytes_max", node.request_limits().request_bytes_max));
         }
         queue.memory_bytes += args_memory_bytes(call.as_ref().map_or(args, |call| &call.args));
         if call.is_some() && is_fcall(&args[0]) {
@@ -261,7 +265,7 @@ impl MultiState {
         let MultiQueue { mut calls, functions, deferred, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
         let is_unguarded = self.failed_watches != WatchCommandErrors::None;
-        let calls_bytes_max = self.calls_bytes_max();
+        let calls_bytes_max = self.calls_bytes_max(node);
         let watched = std::mem::take(&mut self.watched);
         self.unwatch();
         if let Some(why) = aborted.or(is_unguarded.then_some(WATCH_FAILED)) {
@@ -295,6 +299,10 @@ impl MultiState {
     }
 }
 
+fn too_long_error(node: &Node, setting: &str, limit: usize) -> Failure {
+    format!("the transaction is too long: {setting} is {limit}{}", node.request_limits_hint()).into()
+}
+
 /// Replaces the code of queued `FCALL`s by the current one.
 fn reparse_queued_fcalls(
     node: &Node,
@@ -307,7 +315,7 @@ fn reparse_queued_fcalls(
         let call = node.parse_call(calls[index].db, &head[0], [&head[1..], &calls[index].args[1..]].concat())?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();
         if calls_bytes_max < bytes {
-            return Err(TOO_LONG.into());
+            return Err(too_long_error(node, "request_bytes_max", node.request_limits().request_bytes_max));
         }
         calls[index] = call;
     }

@@ -31,7 +31,6 @@ fn bad_json_case(target: &'static str, body: &Value, status: u16, code: &'static
 /// Numbers of items, shapes, types and sizes.
 fn malformed_cases() -> Vec<BadJsonCase> {
     let names = |count: usize| (0..count).map(|n| format!("k{n}")).collect::<Vec<_>>();
-    let large = "v".repeat((1 << 20) + 1);
     let long = "k".repeat(1_025);
     let mut bad = vec![
         bad_json_case("/v1/mget", &json!({"keys": names(1_001)}), 422, "too-many-items"),
@@ -43,7 +42,6 @@ fn malformed_cases() -> Vec<BadJsonCase> {
         bad_json_case("/v1/mget", &json!({"keys": [long]}), 400, "bad-key"),
         bad_json_case("/v1/mget", &json!({"keys64": ["?"]}), 400, "bad-key"),
         bad_json_case("/v1/mget", &json!({"keys": ["a"], "keys64": ["YQ"]}), 400, "bad-json"),
-        bad_json_case("/v1/batch", &json!({"ops": [{"put": {"key": "k", "value": large}}]}), 413, "too-large"),
         bad_json_case("/v1/batch", &json!({"ops": [{"put": {"key": "k"}}]}), 400, "bad-value"),
         bad_json_case("/v1/batch", &json!({"ops": [{"incr": {"key": "k", "by": "x"}}]}), 400, "bad-json"),
         bad_json_case("/v1/txn", &json!({"if": [{"key": "k"}]}), 400, "bad-condition"),

@@ -234,8 +234,6 @@ fn an_invalid_line_is_reported_and_stops_the_import() {
     check("a key is missing", short, 400, "bad-line", "2");
     let more = format!("{MANIFEST}{{\"end\": {{\"keys\": 0}}}}\n{}", good("x"));
     check("more after the end", more, 400, "bad-line", "2");
-    let large = format!("{MANIFEST}{{\"key\": \"k\", \"value\": \"{}\"}}\n", "v".repeat(1 << 20 | 1));
-    check("a large value", large, 413, "too-large", "1");
 
     let mut client = cluster.client(0);
     let json = client.send("POST", "/v1/import", &[("Content-Type", "application/json")], b"{}");

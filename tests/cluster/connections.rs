@@ -203,7 +203,7 @@ fn a_refused_request_does_not_break_the_next_on_its_connection() {
         }
     }
     // A body too large to skip closes the connection, but cleanly: a client that has sent it all gets its answer.
-    let much = vec![b'x'; 30 << 20];
+    let much = vec![b'x'; 33 << 20];
     let head = format!("PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n", much.len());
     for _ in 0..5 {
         let mut exchange = node.client().begin_request(format!("{head}\r\n").as_bytes());

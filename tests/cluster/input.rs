@@ -233,7 +233,7 @@ fn two_nodes_advertising_one_address_are_named_in_the_error() {
 
 #[test]
 fn body_size_is_limited_whether_chunked_or_not() {
-    let cluster = ProcessCluster::bootstrap(SMALL);
+    let cluster = ProcessCluster::bootstrap(&format!("{SMALL}value_bytes_max = {VALUE_BYTES_MAX}\n"));
     let node = cluster.followers()[0];
     let large = vec![b'x'; VALUE_BYTES_MAX + 1];
     let response = cluster.client(node).send("PUT", "/v1/kv/large", &[], &large);

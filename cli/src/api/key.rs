@@ -63,12 +63,23 @@ pub fn percent_decode(raw: &str) -> Option<Cow<'_, [u8]>> {
     well.then(|| percent_encoding::percent_decode(bytes).into())
 }
 
-/// Returns `bytes` as people and JSON see them: text where it is text, else base64url.
+/// Returns `bytes` as people and JSON see them: text where it is text, else base64url. Text over 1 MiB is base64url
+/// too if escapes could make it longer than that.
 pub fn shown(bytes: &[u8]) -> Shown {
     match std::str::from_utf8(bytes) {
-        Ok(text) => Shown::Text(text.to_owned()),
-        Err(_) => Shown::Base64(to_key64(bytes)),
+        Ok(text) if text.len() <= 1 << 20 || escape_bytes_max(text) <= text.len() / 3 => Shown::Text(text.to_owned()),
+        Ok(_) | Err(_) => Shown::Base64(to_key64(bytes)),
     }
+}
+
+/// Returns by how much a text can grow in a line of JSON.
+fn escape_bytes_max(text: &str) -> usize {
+    let added = |char: char| match char {
+        '"' | '\\' | '\n' | '\r' | '\t' => 1,
+        _ if char.is_control() || matches!(char, '\u{2028}' | '\u{2029}') => 5,
+        _ => 0,
+    };
+    text.chars().map(added).sum()
 }
 
 /// Bytes, fit for JSON.

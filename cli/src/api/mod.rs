@@ -41,8 +41,8 @@ pub const KEY_BYTES_MAX: usize = 1 << 10;
 pub const LONG_KEY_BYTES_MAX: usize = 256 << 10;
 /// The number of databases. The first is 0.
 pub const DATABASES: u8 = 16;
-/// Longest value, in bytes. A server may be set to refuse shorter ones.
-pub const VALUE_BYTES_MAX: usize = 1 << 20;
+/// Longest value, in bytes. A server refuses shorter ones too: those over its `value_bytes_max`, 32 MiB by default.
+pub const VALUE_BYTES_MAX: usize = 256 << 20;
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_default_db(db: &u8) -> bool {

@@ -73,6 +73,45 @@ impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for LengthPrefixedListCodec {
     }
 }
 
+/// A list with a `u16` count, or 65,535 and then a `u32` count: for lists that earlier releases kept short.
+#[derive(Clone, Copy, Debug)]
+pub struct LongListCodec;
+
+impl LongListCodec {
+    #[inline]
+    pub fn put_len(self, len: usize, out: &mut impl ByteSink) {
+        out.put_len16(len.min(u16::MAX.into()));
+        if usize::from(u16::MAX) <= len {
+            out.put_len32(len);
+        }
+    }
+
+    #[inline]
+    pub fn decode_len(self, input: &mut impl ByteSource) -> Result<usize, DecodeError> {
+        match input.read::<u16>()? {
+            u16::MAX => match input.read::<u32>()? {
+                len if len < u32::from(u16::MAX) => Err(DecodeError::OutOfBounds { what: "long count" }),
+                len => Ok(len as usize),
+            },
+            len => Ok(len.into()),
+        }
+    }
+}
+
+impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for LongListCodec {
+    #[inline]
+    fn put(&self, items: &Vec<T>, out: &mut impl ByteSink) {
+        self.put_len(items.len(), out);
+        items.iter().for_each(|item| item.put(out));
+    }
+
+    #[inline]
+    fn get(&self, input: &mut impl ByteSource) -> Result<Vec<T>, DecodeError> {
+        let count = self.decode_len(input)?;
+        input.read_items(count)
+    }
+}
+
 /// A list, a condition that it must meet in both directions, and the condition's name in errors.
 #[derive(Debug)]
 pub struct ValidatedListCodec<T>(pub LengthPrefixedListCodec, pub fn(&[T]) -> bool, pub &'static str);

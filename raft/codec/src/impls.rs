@@ -13,7 +13,7 @@ use crate::types::{
     ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch, TtlMs, Value, Vote, WalSequence,
 };
 
-const _: () = assert!(limits::VALUE_BYTES_MAX <= u32::MAX as usize);
+const _: () = assert!(limits::LARGE_VALUE_BYTES_MAX <= u32::MAX as usize);
 
 /// Implements both traits from two expressions. Type parameters must have an encoding themselves.
 macro_rules! encoding {
@@ -199,7 +199,7 @@ encoding!(for Slot,
     |input| Self::new(input.read()?).ok_or(DecodeError::OutOfBounds { what: "slot" }));
 
 encoding!(for Value, |value, out| out.put_bytes32(value.as_bytes()), |input| {
-    let len = input.read_len32(limits::VALUE_BYTES_MAX, "value")?;
+    let len = input.read_len32(limits::LARGE_VALUE_BYTES_MAX, "value")?;
     Self::try_from(input.read_raw(len)?).map_err(|_long| DecodeError::OutOfBounds { what: "value" })
 });
 

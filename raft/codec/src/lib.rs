@@ -26,8 +26,9 @@ pub mod types;
 mod tests;
 
 pub use self::formats::{
-    ConvertingCodec, CustomFieldCodec, KeyNameCodec, LIST32, LengthPrefixedListCodec, MILLIS32, MILLIS64, NODE_OR_ZERO,
-    NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec, ValidatedListCodec, ValueWithCodec,
+    ConvertingCodec, CustomFieldCodec, KeyNameCodec, LIST32, LengthPrefixedListCodec, LongListCodec, MILLIS32,
+    MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,
+    ValidatedListCodec, ValueWithCodec,
 };
 
 /// Why bytes could not be decoded. Nothing was changed.

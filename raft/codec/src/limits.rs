@@ -9,7 +9,53 @@ pub const KEY_BYTES_MAX: usize = 1 << 10;
 pub const LONG_KEY_BYTES_MAX: usize = 256 << 10;
 /// The default of that setting.
 pub const LONG_KEY_BYTES_DEFAULT: usize = 64 << 10;
+/// Longest value of release 0.2, and the lowest `value_bytes_max`. Such a value fits in an entry and in a page.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
+/// The highest `value_bytes_max`: what was stored stays readable if the setting is lowered.
+pub const LARGE_VALUE_BYTES_MAX: usize = 256 << 20;
+pub const VALUE_BYTES_DEFAULT: usize = 32 << 20;
+/// The highest `request_bytes_max`.
+pub const LARGE_REQUEST_BYTES_MAX: usize = 512 << 20;
+pub const REQUEST_BYTES_DEFAULT: usize = 64 << 20;
+
+/// The settings that bound a client's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestLimits {
+    /// Longest string, item of a collection, entry of a stream, or message.
+    pub value_bytes_max: usize,
+    /// Largest command or transaction, as it is logged.
+    pub request_bytes_max: usize,
+    pub command_args_max: usize,
+    pub transaction_commands_max: usize,
+}
+
+impl RequestLimits {
+    pub const DEFAULT: Self = Self {
+        value_bytes_max: VALUE_BYTES_DEFAULT,
+        request_bytes_max: REQUEST_BYTES_DEFAULT,
+        command_args_max: 1 << 20,
+        transaction_commands_max: 100_000,
+    };
+    /// What release 0.2 can apply.
+    pub const V0_2: Self = Self {
+        value_bytes_max: VALUE_BYTES_MAX,
+        request_bytes_max: TRANSACTION_BYTES_MAX,
+        command_args_max: CALL_ARGS_MAX,
+        transaction_commands_max: BATCH_CALLS_MAX,
+    };
+
+    /// Returns the longest line of an import. A large value takes at most the size of its base64.
+    pub const fn import_line_bytes_max(self) -> usize {
+        IMPORT_LINE_BYTES_MAX + self.request_bytes_max / 3 * 4
+    }
+}
+
+impl Default for RequestLimits {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
 /// Longest name of a channel, and longest pattern of names.
 pub const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX;
 /// Most bytes that subscriptions of all clients of a node take.
@@ -34,15 +80,23 @@ pub const ENTRY_COMMANDS_MAX: usize = 1_024;
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 /// Most checks and steps of one transaction.
 pub const TRANSACTION_ITEMS_MAX: usize = 1_000;
-/// Largest transaction: alone it fills an entry.
+/// Largest transaction that is logged in one piece: alone it fills an entry.
 pub const TRANSACTION_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 10);
+/// Most bytes of a logged request besides its conditions and commands.
+pub const COMMAND_HEADER_BYTES_MAX: usize = 512;
+/// Largest command of an entry. A larger request is uploaded in pieces.
+pub const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
+/// Bytes of one such piece: what other writes wait for.
+pub const PIECE_BYTES: usize = 512 << 10;
+/// Log time after its last piece at which an upload is dropped. Apply reads it: replicas must agree.
+pub const UPLOAD_IDLE_MS_MAX: u64 = 10_000;
 /// Most keys that one entry deletes for their prefix, while a node still runs 0.2.
 pub const DELETED_PER_ENTRY_MAX: usize = 256;
 /// Most keys of a shard whose deletion by prefix has an event for each. With more, watchers see a gap.
 pub const DELETED_WITH_EVENTS_MAX: usize = SCAN_VISITS_MAX;
 /// Most calls executed atomically in one batch.
 pub const BATCH_CALLS_MAX: usize = 1_024;
-/// Most writes of a script. They are in its entry, one by one.
+/// Most writes of a script while a node still runs 0.2. They are in its entry, one by one.
 pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
 /// Most reply bytes of these writes, which only the script sees. It is written into each entry: replicas of different
 /// versions must agree on it.
@@ -57,7 +111,7 @@ pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of scripts that a node caches, for clients that send their hash; the oldest go first.
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
-/// Most arguments of a client's call. Entries may have more: 65,535.
+/// Most arguments of a call in release 0.2, and of one that a script makes.
 pub const CALL_ARGS_MAX: usize = 1 << 14;
 /// Most bytes of a call's reply, at the first attempt. It is written into each entry: replicas of different versions
 /// must agree on it.
@@ -93,7 +147,7 @@ pub const BATCH_ITEMS_MAX: usize = 1_000;
 pub const IMPORT_WINDOW_KEYS_MAX: usize = 2_048;
 /// Bytes of an import's lines past which no more are written at the same time.
 pub const IMPORT_WINDOW_BYTES_MAX: usize = 4 << 20;
-/// Longest line of an import: the largest key and value, should each byte take six in JSON.
+/// Longest line of an import without a large value: the largest key and value, should each byte take six in JSON.
 pub const IMPORT_LINE_BYTES_MAX: usize = 8 << 20;
 /// Most bytes of values that one transaction reads. It is written into each: replicas of different versions must agree
 /// on it.

@@ -115,14 +115,15 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// A value: at most [`limits::VALUE_BYTES_MAX`] bytes, any bytes.
+/// A value: at most [`limits::LARGE_VALUE_BYTES_MAX`] bytes, any bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value(Bytes);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the value has {bytes} bytes; a value has at most {}", limits::VALUE_BYTES_MAX)]
+#[error("the value has {bytes} bytes, and value_bytes_max is {bytes_max}")]
 pub struct ValueTooLong {
     pub bytes: usize,
+    pub bytes_max: usize,
 }
 
 /// A release without its patch number: what nodes must share to interoperate.
@@ -238,6 +239,15 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 }
 
 impl Value {
+    /// Returns a value of at most `bytes_max` bytes.
+    pub fn within(bytes: Bytes, bytes_max: usize) -> Result<Self, ValueTooLong> {
+        let bytes_max = bytes_max.min(limits::LARGE_VALUE_BYTES_MAX);
+        if bytes_max < bytes.len() {
+            return Err(ValueTooLong { bytes: bytes.len(), bytes_max });
+        }
+        Ok(Self(bytes))
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -251,10 +261,7 @@ impl TryFrom<Bytes> for Value {
     type Error = ValueTooLong;
 
     fn try_from(bytes: Bytes) -> Result<Self, ValueTooLong> {
-        if limits::VALUE_BYTES_MAX < bytes.len() {
-            return Err(ValueTooLong { bytes: bytes.len() });
-        }
-        Ok(Self(bytes))
+        Self::within(bytes, limits::LARGE_VALUE_BYTES_MAX)
     }
 }
 
@@ -405,8 +412,8 @@ mod tests {
         let long = Bytes::from(vec![0; limits::KEY_BYTES_MAX + 1]);
         assert_eq!(Key::try_from(long.clone()), Err(KeyError::TooLong { bytes: long.len() }));
         assert!(Key::try_from(long.slice(1..)).is_ok());
-        let long = Bytes::from(vec![0; limits::VALUE_BYTES_MAX + 1]);
-        assert_eq!(Value::try_from(long.clone()), Err(ValueTooLong { bytes: long.len() }));
+        let long = Bytes::from(vec![0; limits::LARGE_VALUE_BYTES_MAX + 1]);
+        assert_eq!(Value::try_from(long.clone()), Err(ValueTooLong { bytes: long.len(), bytes_max: long.len() - 1 }));
         assert!(Value::try_from(long.slice(1..)).is_ok());
     }
 

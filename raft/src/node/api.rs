@@ -107,6 +107,9 @@ pub enum RequestRefusal {
         /// How large a key may grow.
         bytes_max: u64,
     },
+    /// The request or one of its values exceeds a setting, which the text names.
+    #[error("{why}")]
+    TooLarge { why: String },
     /// The write would exceed a limit of a namespace.
     #[error("{0}")]
     OverLimit(Box<NamespaceViolation>),
@@ -140,6 +143,9 @@ pub enum InflightLimitKind {
     /// Writes with large replies, at the node that the client reached.
     #[error("too many large replies are being built, or have not been read")]
     LargeReplies,
+    /// Writes that are logged in pieces.
+    #[error("too many large writes are already in flight, or this one was interrupted for too long")]
+    Uploads,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

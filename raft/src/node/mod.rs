@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_codec::limits::RequestLimits;
 use steadfast_codec::types::{NodeId, ReleaseVersion};
 use tokio::time::Instant;
 
@@ -67,6 +68,7 @@ pub struct NodeTuning {
     pub log_memory_bytes_max: u64,
     /// Bytes of state past which writes that grow it are refused. `None`: no limit.
     pub memory_bytes_max: Option<u64>,
+    pub request_limits: RequestLimits,
 }
 
 impl NodeTuning {
@@ -108,6 +110,7 @@ impl Default for NodeTuning {
             segments_max: steadfast_codec::limits::SEGMENTS_MAX_DEFAULT,
             log_memory_bytes_max: steadfast_codec::limits::LOG_MEMORY_BYTES_DEFAULT,
             memory_bytes_max: None,
+            request_limits: RequestLimits::DEFAULT,
         }
     }
 }

@@ -132,7 +132,10 @@ impl ShardRequest for ShardAdminCommandRequest {
         match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
             LogCommandResult::Owned { epoch } => Ok((epoch, false)),
             LogCommandResult::Meta { version, changed } => Ok((version, changed)),
-            LogCommandResult::Write(_) | LogCommandResult::WrongShard { .. } | LogCommandResult::OverLimit(_) => {
+            LogCommandResult::Write(_)
+            | LogCommandResult::WrongShard { .. }
+            | LogCommandResult::OverLimit(_)
+            | LogCommandResult::NoUpload => {
                 unreachable!("only a write has these results")
             }
         }
@@ -210,6 +213,7 @@ impl RequestRouter {
             LogCommandResult::Write(result) => result,
             LogCommandResult::WrongShard { .. } => return Err(ServeAttemptError::Retry(None)),
             LogCommandResult::OverLimit(violation) => return Err(RequestRefusal::OverLimit(violation).into()),
+            LogCommandResult::NoUpload => return Err(overloaded_error(InflightLimitKind::Uploads)),
             LogCommandResult::Owned { .. } | LogCommandResult::Meta { .. } => {
                 unreachable!("no write has these results")
             }

@@ -59,16 +59,23 @@ impl Node {
         let call = RedisCall { operation, db, args };
         // A new cluster has yet to record its release. The call waits for that, and is checked again.
         let release = Some(self.cluster_release()).filter(|release| *release != ReleaseVersion::FIRST);
-        let spec = commands::validate_call(&call, release.unwrap_or(ReleaseVersion::LATEST))?;
+        let release = release.unwrap_or(ReleaseVersion::LATEST);
+        let request_limits = self.request_limits_at(release);
+        let explain = |why: Failure| {
+            let settings = ["value_bytes_max", "request_bytes_max", "command_args_max"];
+            let names_setting = settings.iter().any(|it| why.message().contains(it));
+            if names_setting { why.with_suffix(self.request_limits_hint()) } else { why }
+        };
+        let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
         if let Some(args) = call.geosearchstore_args() {
             return self.parse_call(db, b"GEOSEARCHSTORE", args);
         }
         // Before it is measured: a script may be much longer than its name.
         let call = self.fcall_to_script(spec, self.cache_eval_or_expand_evalsha(call))?;
-        let (bytes, bytes_max) = (call.encoded_bytes(), limits::TRANSACTION_BYTES_MAX);
+        let (bytes, bytes_max) = (call.encoded_bytes(), request_limits.request_bytes_max);
         if bytes_max < bytes {
-            let why = format!("the command has {bytes} bytes; one has at most {bytes_max}");
-            return Err(Failure::limit_exceeded(why));
+            let why = format!("the command has {bytes} bytes, and request_bytes_max is {bytes_max}");
+            return Err(explain(Failure::limit_exceeded(why)));
         }
         let Some(first) = call.slot().filter(|_| spec.keys != commands::KeySpec::NONE) else {
             return Err(format!("'{}' names no key", spec.name).into());
@@ -122,18 +129,33 @@ impl Node {
         deadline: Instant,
     ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
         if calls.iter().any(RedisCall::is_write) {
-            let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
-            let response = self.write_calls(&mut batch, deadline).await;
-            calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
-            return Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")));
+            return self.log_calls(calls, deadline).await;
         }
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         self.check_calls_supported(calls.iter())?;
         self.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+        // Reads that exceed a frame cannot be forwarded. A replica here serves them, or else the log.
+        let stays_here = self.forwarding == ForwardingMode::Proxy
+            && limits::FRAME_BYTES_MAX / 2 < calls.iter().map(RedisCall::encoded_bytes).sum();
+        let forwarding = if stays_here { ForwardingMode::Local } else { self.forwarding };
         let read = ReadRequest { query: std::mem::take(calls), consistency };
-        let response = self.inner.router.route_and_serve_with_retries(&read, self.forwarding, deadline).await;
+        let response = self.inner.router.route_and_serve_with_retries(&read, forwarding, deadline).await;
         *calls = read.query;
+        if stays_here && matches!(response, Err(RequestError::Redirect(_))) {
+            return Box::pin(self.log_calls(calls, deadline)).await;
+        }
         response
+    }
+
+    async fn log_calls(
+        &self,
+        calls: &mut Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
+        let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
+        let response = self.write_calls(&mut batch, deadline).await;
+        calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
+        Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")))
     }
 
     /// Reads a key linearizably, and returns the condition that it stays as it is.

@@ -96,7 +96,7 @@ impl NodeInner {
             }
             PeerRequestKind::Confirm => Box::pin(async move { Ok(self.router.handle_leadership_confirm_rpc(body)?) }),
             PeerRequestKind::Need => Box::pin(async move { self.membership.handle_pin_min_release(body).await }),
-            PeerRequestKind::Publish => Box::pin(ready(self.channels.deliver_relayed_messages(body))),
+            PeerRequestKind::Publish => Box::pin(ready(self.channels.deliver_relayed_messages(from, body))),
             PeerRequestKind::Listeners => Box::pin(ready(self.channels.handle_pubsub_query(body))),
             PeerRequestKind::History => {
                 Box::pin(

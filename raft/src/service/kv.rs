@@ -3,8 +3,8 @@
 use std::borrow::BorrowMut;
 
 use rand::RngExt as _;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, ReleaseVersion, ShardId};
+use steadfast_codec::{Encode, limits};
 use steadfast_state::commands;
 use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
@@ -76,16 +76,32 @@ impl Node {
                 }
             }
         }
-        let mut response = self.inner.router.route_and_serve_with_retries(&*request, self.forwarding, deadline).await?;
+        let mut response = if request.encoded_len() <= limits::VALUE_BYTES_MAX {
+            self.send_write(request, deadline).await?
+        } else {
+            Box::pin(self.write_large(request, deadline)).await?
+        };
         if request.has_scripts() {
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
         Ok(response)
     }
 
+    pub(super) fn send_write<'a>(
+        &'a self,
+        request: &'a WriteRequest,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<ShardResponse<WriteResult>, RequestError>> + 'a {
+        self.inner.router.route_and_serve_with_retries(request, self.forwarding, deadline)
+    }
+
     pub(super) fn new_batch_context(&self) -> BatchExecutionContext {
+        let release = self.cluster_release();
+        let value_bytes_max =
+            if release < ReleaseVersion::V0_3 { 0 } else { self.tuning().request_limits.value_bytes_max };
         BatchExecutionContext {
-            release: self.cluster_release(),
+            release,
+            value_bytes_max: u32::try_from(value_bytes_max).expect("the setting is bounded"),
             output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
             visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
             seed: runtime::task_rng().random(),
@@ -117,7 +133,9 @@ impl Node {
         mut calls: impl Iterator<Item = &'a RedisCall>,
     ) -> Result<(), RequestError> {
         let release = self.cluster_release();
-        if release < ReleaseVersion::LATEST && calls.any(|call| commands::validate_call(call, release).is_err()) {
+        if release < ReleaseVersion::LATEST
+            && calls.any(|call| commands::validate_call_within(call, release, self.request_limits_at(release)).is_err())
+        {
             return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
         }
         Ok(())

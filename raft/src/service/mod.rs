@@ -17,6 +17,7 @@ pub(crate) mod scan;
 pub(crate) mod scripts;
 pub(crate) mod settings;
 mod status;
+mod upload;
 pub mod views;
 pub mod walk;
 pub mod watch;
@@ -25,6 +26,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use steadfast_codec::types::ClusterId;
+use tokio::sync::Semaphore;
 
 use self::large_replies::LargeReplyTurns;
 use self::lifecycle::WalWriterHandle;
@@ -66,6 +68,8 @@ pub(crate) struct NodeInner {
     pub(crate) scripts: ScriptCache,
     pub(crate) views: CollectionViewStore,
     pub(crate) large_replies: LargeReplyTurns,
+    /// A permit for each byte that this node may upload at once.
+    pub(crate) upload_bytes: Semaphore,
     pub(crate) writer: Mutex<Option<WalWriterHandle>>,
 }
 

@@ -126,3 +126,16 @@ fn notifications_reach_every_node_once_and_outlive_a_restart() {
         assert!(hosts.iter().all(|host| host.node.notify_flags() == NotifyFlags::default()));
     });
 }
+
+#[test]
+fn a_message_that_exceeds_a_frame_reaches_other_nodes_in_order() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        let mut listener = subscribe_to_news(&hosts[1]);
+        let large = "0".repeat(limits::FRAME_BYTES_MAX) + "1";
+        publish(&hosts[0], 0).await;
+        hosts[0].node.publish(SubscriptionKind::Channel, b"news", large.as_bytes()).await.expect("a short name");
+        publish(&hosts[0], 2).await;
+        assert_eq!(receive_until(&mut listener, 2).await, [0, 1, 2]);
+    });
+}

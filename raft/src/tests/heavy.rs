@@ -10,7 +10,7 @@ use crate::service::call::DeletePrefixError;
 use crate::service::watch::WatchEventOrGap;
 
 /// The arguments are separated by spaces.
-async fn run_command(host: &SimHost, command: &str) -> RedisReply {
+pub(super) async fn run_command(host: &SimHost, command: &str) -> RedisReply {
     let mut words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
     let call = host.node.parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
     let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);

@@ -49,6 +49,7 @@ mod replicas;
 mod reports;
 mod scripts;
 mod stale;
+mod uploads;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

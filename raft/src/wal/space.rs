@@ -57,6 +57,13 @@ pub struct WalReservation {
     bytes: u64,
 }
 
+impl WalReservation {
+    /// Reserves space for another proposal in the same log.
+    pub(crate) fn reserve_another(&self, bytes: u64) -> Result<Self, WalFullError> {
+        self.gauges.reserve(AppendOrigin::Proposal, bytes)
+    }
+}
+
 impl Drop for WalReservation {
     fn drop(&mut self) {
         self.gauges.reserved_bytes.fetch_sub(self.bytes, Ordering::Relaxed);

@@ -25,13 +25,21 @@ pub struct CommandLimitsAndSeed {
     pub visits_max: usize,
     /// Most reply bytes that it may build before exceeding its work budget. Applies only to unlogged reads.
     pub built_bytes_max: usize,
+    /// Longest value that it may be given or store.
+    pub value_bytes_max: usize,
     pub seed: u64,
 }
 
 impl CommandLimitsAndSeed {
     pub fn with_default_limits(seed: u64) -> Self {
         let (reply_bytes_max, visits_max) = (limits::REPLY_BYTES_MAX, limits::VISITS_MAX);
-        Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, seed }
+        Self {
+            reply_bytes_max,
+            visits_max,
+            built_bytes_max: usize::MAX,
+            value_bytes_max: limits::LARGE_VALUE_BYTES_MAX,
+            seed,
+        }
     }
 
     /// Applies the limits for a read that blocks other clients.
@@ -65,7 +73,8 @@ impl CommandLimitsAndSeed {
     pub(crate) fn from_batch(batch: &BatchExecutionContext) -> Self {
         let reply_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let visits_max = usize::try_from(batch.visits_max).unwrap_or(usize::MAX);
-        Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, seed: batch.seed }
+        let value_bytes_max = limits::VALUE_BYTES_MAX.max(batch.value_bytes_max as usize);
+        Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, value_bytes_max, seed: batch.seed }
     }
 
     /// Returns the next call's context, with this reply budget.

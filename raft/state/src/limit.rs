@@ -3,8 +3,11 @@
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 
-pub(crate) const STRING_TOO_LONG: Failure =
+/// Before 0.3 the limit was no setting.
+pub(crate) const STRING_TOO_LONG_V0_2: Failure =
     Failure::from_static(FailureKind::Limit, "string exceeds maximum allowed size (proto-max-bulk-len)");
+pub(crate) const STRING_TOO_LONG: Failure =
+    Failure::from_static(FailureKind::Limit, "string exceeds maximum allowed size (value_bytes_max)");
 pub(crate) const TOO_MANY_VISITS: Failure = Failure::from_static(
     FailureKind::TooManyVisits,
     "this command would look at too many items at once; nothing was changed",

@@ -1,4 +1,5 @@
-//! Exports a collection that is too large for a page, line by line.
+//! Exports a collection that is too large for a page, line by line. A string that is too large for one is read by
+//! itself.
 //!
 //! It is read from a view, so its lines show one moment however busy the key is.
 //!
@@ -94,6 +95,9 @@ impl CollectionExport {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
+        if self.listed.kind == ValueType::String {
+            return self.read_string(node, consistency, deadline).await;
+        }
         match &mut self.source {
             CollectionExportReadMode::Unopened(seen) => {
                 let shard = node.slot_to_shard_fn()(Slot::for_key_bytes(&self.listed.key));
@@ -107,6 +111,23 @@ impl CollectionExport {
             }),
             &mut CollectionExportReadMode::Items(cursor) => self.read_items(cursor, node, consistency, deadline).await,
         }
+    }
+
+    async fn read_string(
+        &self,
+        node: &Node,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
+        let key = Key::new(Database::ZERO, self.listed.key.clone()).expect("it is stored");
+        let found = node.get(key, consistency, deadline).await?.body;
+        let Some((found, value)) = found.as_ref().and_then(|found| Some((found, found.string_value()?))) else {
+            return Ok((None, CollectionExportStep::Reread));
+        };
+        let ttl_ms = found.expires_in.map(|ttl| ttl.0);
+        let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
+        let Line { value, value64, .. } = Line::of(b"", value.as_bytes());
+        Ok((Some(Line { value, value64, ttl_ms, expires_at_ms, ..self.first.clone() }), CollectionExportStep::End))
     }
 
     async fn open_source(
@@ -214,6 +235,29 @@ mod tests {
         let mut response: Value = serde_json::from_str(&response).unwrap();
         assert!(response.get("result").is_some(), "{response}");
         response["result"].take()
+    }
+
+    #[test]
+    fn large_values_and_items_are_exported_and_imported_whole() {
+        run_test_on_in_memory_http(1, async |connection| {
+            let stored = connection.send_request(Some("admin"), "PUT /v1/kv/text", &"v".repeat(3 << 20)).await;
+            assert_eq!(stored.status(), 201);
+            // As JSON text, each zero would take six bytes.
+            run_command(connection, json!(["SETRANGE", "zeros", 2 << 20, "x"])).await;
+            run_command(connection, json!(["HSET", "hash", "field", "v".repeat(2 << 20)])).await;
+            let response = connection.send_request(Some("admin"), "GET /v1/export", "").await;
+            let export = response.into_body().collect().await.unwrap().to_bytes();
+            assert!(export.len() < 8 << 20, "{} bytes", export.len());
+            for key in ["text", "zeros", "hash"] {
+                run_command(connection, json!(["DEL", key])).await;
+            }
+            let imported =
+                connection.send_request(Some("admin"), "POST /v1/import", str::from_utf8(&export).unwrap()).await;
+            assert_eq!(imported.status(), 200);
+            assert_eq!(run_command(connection, json!(["STRLEN", "text"])).await, 3 << 20);
+            assert_eq!(run_command(connection, json!(["GETRANGE", "zeros", 2 << 20, -1])).await, "x");
+            assert_eq!(run_command(connection, json!(["HSTRLEN", "hash", "field"])).await, 2 << 20);
+        });
     }
 
     #[test]

@@ -97,10 +97,10 @@ fn effective_limits(settings: &NodeTuning, connections_max: u32) -> Limits {
     let segments_max = 2 * settings.segments_max as u64;
     Limits {
         key_bytes_max: limits::KEY_BYTES_MAX as u64,
-        value_bytes_max: limits::VALUE_BYTES_MAX as u64,
+        value_bytes_max: settings.request_limits.value_bytes_max as u64,
         txn_items_max: txn::ITEMS_MAX as u64,
         many_items_max: many::ITEMS_MAX as u64,
-        import_line_bytes_max: limits::IMPORT_LINE_BYTES_MAX as u64,
+        import_line_bytes_max: settings.request_limits.import_line_bytes_max() as u64,
         ttl_ms_max: limits::TTL_MS_MAX,
         timeout_ms_max: to_millis(limits::TIMEOUT_MAX),
         read_timeout_ms_default: to_millis(limits::READ_TIMEOUT_DEFAULT),

@@ -41,9 +41,9 @@ pub(in crate::http) async fn handle_publish(
     let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let refuse = |detail| ErrorCode::BadParameter.with_hint(detail, "POST /v1/publish?channel=news");
     let channel = query.get(QueryParam::Channel).ok_or_else(|| refuse("no channel given".into()))?;
-    body::check_length_and_encoding(&head.headers, limits::VALUE_BYTES_MAX)?;
+    body::reject_content_encoding(&head.headers)?;
     app.node.cluster_id().ok_or_else(no_cluster)?;
-    let message = body::read_body(body, limits::VALUE_BYTES_MAX, deadline).await?;
+    let message = body::read_value(body, &app.node, deadline).await?.into_bytes();
     check_channel_access(&app.node, &CommandPermission::PUBLISH, channel.as_bytes())?;
     let published = app.node.publish(SubscriptionKind::Channel, channel.as_bytes(), &message).await;
     let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;

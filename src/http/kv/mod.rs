@@ -4,8 +4,6 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::problem::Problem;
-use steadfast_codec::limits;
-use steadfast_codec::types::Value;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::LongPollReadError;
@@ -100,8 +98,7 @@ async fn run_key_request(
             };
         }
         KeyOperation::Put { key, ttl, condition } => {
-            let bytes = body::read_body(body, limits::VALUE_BYTES_MAX, deadline).await?;
-            let value = Value::try_from(bytes).expect("the body was read up to this bound");
+            let value = body::read_value(body, &node, deadline).await?;
             WriteRequest::single(KeyCommand::Put { key, value, ttl }, condition)
         }
         KeyOperation::Delete { key, condition } => WriteRequest::single(KeyCommand::Delete(key), condition),

@@ -226,9 +226,6 @@ mod tests {
         assert_refused(r#"{"get": {"key": "a", "key64": "YQ"}}"#, 400, "bad-key", "then[3].get: key and");
         assert_refused(r#"{"get": {"key64": "+"}}"#, 400, "bad-key", "then[3].get: key64 is not");
         assert_refused(r#"{"put": {"key": "a"}}"#, 400, "bad-value", "then[3].put: value is missing");
-        let long = "v".repeat((1 << 20) + 1);
-        let long = format!(r#"{{"put": {{"key": "a", "value": "{long}"}}}}"#);
-        assert_refused(&long, 413, "too-large", "then[3].put: the value has 1048577 bytes");
         let ttl = r#"{"put": {"key": "a", "value": "", "ttl": "5"}}"#;
         assert_refused(ttl, 400, "bad-ttl", "then[3].put: ");
         let renewed = r#"{"incr": {"key": "a", "renew_ttl": true}}"#;

@@ -147,7 +147,7 @@ fn bad_lease_error(detail: String) -> Box<Problem> {
     ErrorCode::BadLease.with_detail(detail)
 }
 
-/// Parses a put and checks its declared length. The body is not read yet.
+/// Parses a put. The body is not read yet.
 pub(super) fn parse_put(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestParams, Box<Problem>> {
     let route = parse_route_header(headers)?;
     auth::check_origin(headers)?;
@@ -157,7 +157,7 @@ pub(super) fn parse_put(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
     let condition = condition::parse_put_precondition(headers)?;
     let key = key_from_target(uri, key::PATH, &query)?;
     reject_content_range(headers)?;
-    body::check_length_and_encoding(headers, limits::VALUE_BYTES_MAX)?;
+    body::reject_content_encoding(headers)?;
     Ok(KeyRequestParams { operation: KeyOperation::Put { key, ttl, condition }, timeout, route })
 }
 
@@ -596,14 +596,6 @@ mod tests {
         }
         let twice = ["GET /v1/kv/a", "Steadfast-Route:local", "Steadfast-Route:local"];
         assert_refused(&twice, 400, "bad-route");
-    }
-
-    #[test]
-    fn declared_oversize_bodies_are_rejected_unread() {
-        let length = |bytes: usize| format!("Content-Length:{bytes}");
-        assert!(parse_request(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX)]).is_ok());
-        assert_refused(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX + 1)], 413, "too-large");
-        assert_refused(&["PUT /v1/kv/a", "Content-Length:99999999999999999999999"], 413, "too-large");
     }
 
     #[test]

@@ -8,7 +8,6 @@ use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
-use steadfast_codec::Encode;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, Slot};
 use steadfast_raft::node::api::{ForwardingMode, ResponseHeader};
@@ -65,13 +64,6 @@ pub(super) fn parse_txn_body(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>>
         limits::TRANSACTION_READ_BYTES_MAX,
     );
     check_single_slot(&transaction)?;
-    let bytes = transaction.encoded_len();
-    if limits::TRANSACTION_BYTES_MAX < bytes {
-        let max = limits::TRANSACTION_BYTES_MAX;
-        let detail = format!("it has {bytes} bytes of keys and values; the limit is {max}");
-        let hint = "split it, or write large values separately";
-        return Err(ErrorCode::TooLarge.with_title("The transaction is too large", detail, hint));
-    }
     Ok(transaction)
 }
 
@@ -204,8 +196,7 @@ mod tests {
         assert_refused("{}", 422, "too-many-items");
         let value = "v".repeat(1 << 20);
         let put = format!(r#"{{"put": {{"key": "a", "value": "{value}"}}}}"#);
-        parse_transaction(&format!(r#"{{"then": [{put}]}}"#)).expect("a megabyte");
-        assert_refused(&format!(r#"{{"then": [{put}, {put}]}}"#), 413, "too-large");
+        parse_transaction(&format!(r#"{{"then": [{put}, {put}]}}"#)).expect("more than an entry");
         let problem = assert_refused(r#"{"if": [{"key": "a"}]}"#, 400, "bad-condition");
         assert!(problem.detail.starts_with("if[0] must have one of"), "{}", problem.detail);
         let own = r#"{"then": [{"delete": {"key": "a", "if": {"exists": true}}}]}"#;

@@ -168,6 +168,7 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
         RequestRefusal::DiskFull { .. } => ErrorCode::DiskFull,
         RequestRefusal::MemoryFull { .. } => ErrorCode::MemoryFull,
         RequestRefusal::KeyFull { .. } => ErrorCode::KeyFull,
+        RequestRefusal::TooLarge { .. } => ErrorCode::TooLarge,
         RequestRefusal::Stopping { .. } => ErrorCode::Stopping,
         RequestRefusal::Halted { .. } => ErrorCode::Halted,
     };
@@ -192,6 +193,7 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
             | RequestRefusal::DiskFull { .. }
             | RequestRefusal::MemoryFull { .. }
             | RequestRefusal::KeyFull { .. }
+            | RequestRefusal::TooLarge { .. }
             | RequestRefusal::OverLimit(_)
             | RequestRefusal::Stopping { .. } => None,
         },
@@ -259,6 +261,7 @@ mod tests {
             (RequestRefusal::DiskFull { node: NODE }, 507, "disk-full"),
             (RequestRefusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
             (RequestRefusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
+            (RequestRefusal::TooLarge { why: "why".into() }, 413, "too-large"),
             (over_limit_refusal(QuotaOrValueSizeLimit::Quota), 507, "namespace-full"),
             (over_limit_refusal(QuotaOrValueSizeLimit::ValueSize), 413, "value-too-large"),
             (RequestRefusal::OldRelease, 503, "old-release"),
@@ -279,6 +282,7 @@ mod tests {
                 | RequestRefusal::DiskFull { .. }
                 | RequestRefusal::MemoryFull { .. }
                 | RequestRefusal::KeyFull { .. }
+                | RequestRefusal::TooLarge { .. }
                 | RequestRefusal::OverLimit(_)
                 | RequestRefusal::Stopping { .. }
                 | RequestRefusal::Halted { .. } => {}

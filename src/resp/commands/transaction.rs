@@ -43,10 +43,12 @@ pub(super) async fn handle_exec(
         outputs[index] = with_keyspace_section(table.run(session, &args).await, &outputs[index]);
     }
     let mut published = Vec::new();
+    let (mut replies, mut outputs) = (Vec::with_capacity(outputs.len() + deferred.len()), outputs.into_iter());
     for (position, args) in deferred {
+        replies.extend(outputs.by_ref().take(position - replies.len()));
         if is_publish(&args) {
             published.push((position, PendingPublish::send(table, session, &args).await));
-            outputs.insert(position, RedisReply::Nil);
+            replies.push(RedisReply::Nil);
             continue;
         }
         // Rights may have changed since it was queued.
@@ -54,12 +56,13 @@ pub(super) async fn handle_exec(
             Ok(()) => table.run(session, &args).await,
             Err(why) => why.into(),
         };
-        outputs.insert(position, reply);
+        replies.push(reply);
     }
+    replies.extend(outputs);
     for (position, pending) in published {
-        outputs[position] = pending.reply().await;
+        replies[position] = pending.reply().await;
     }
-    Ok(RedisReply::List(outputs))
+    Ok(RedisReply::List(replies))
 }
 
 /// Replaces the last section of the node's `INFO`, about keys, by what the shard had at its place in a transaction.

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_codec::limits::RequestLimits;
 use steadfast_raft::node::api::BootstrapRequest;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
 use steadfast_raft::service::Node;
@@ -30,6 +31,7 @@ mod channels;
 mod commands;
 mod keyspace;
 mod large_replies;
+mod large_requests;
 mod many_clients;
 mod memory;
 mod monitor;
@@ -51,13 +53,28 @@ pub(crate) fn with_node(shards: u32, test: impl AsyncFnOnce(Node)) {
 
 /// Does the same with a node that has this token.
 pub(crate) fn with_node_and_token(shards: u32, token: ClusterToken, test: impl AsyncFnOnce(Node)) {
+    with_configured_node(shards, token, NodeTuning::default(), test);
+}
+
+/// Does the same with a node that has these limits.
+pub(crate) fn with_request_limits(shards: u32, request_limits: RequestLimits, test: impl AsyncFnOnce(Node)) {
+    let settings = NodeTuning { request_limits, ..NodeTuning::default() };
+    with_configured_node(shards, ClusterToken::default(), settings, async |node| {
+        while node.request_limits() != request_limits {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        test(node).await;
+    });
+}
+
+fn with_configured_node(shards: u32, token: ClusterToken, settings: NodeTuning, test: impl AsyncFnOnce(Node)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime needs nothing");
     runtime.block_on(with_seed(7, async {
-        let node = start_node(token).await;
+        let node = start_node_with(token, &SimNetwork::new(7), "m1", settings).await;
         let nodes = vec![PeerAddress("m1:7401".into())];
         let request = BootstrapRequest { nodes, shards, replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -92,6 +109,10 @@ async fn start_node(token: ClusterToken) -> Node {
 }
 
 async fn start_node_on(token: ClusterToken, network: &SimNetwork, host: &str) -> Node {
+    start_node_with(token, network, host, NodeTuning::default()).await
+}
+
+async fn start_node_with(token: ClusterToken, network: &SimNetwork, host: &str, settings: NodeTuning) -> Node {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(7));
     // As the server does: not on the thread that serves.
     let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
@@ -111,7 +132,7 @@ async fn start_node_on(token: ClusterToken, network: &SimNetwork, host: &str) ->
         seeds: Vec::new(),
         zone: None,
         token,
-        settings: NodeTuning::default(),
+        settings,
     };
     Node::start(config, seams).await.expect("it starts")
 }
@@ -396,49 +417,6 @@ fn exec_aborts_on_watched_changes_and_queueing_errors() {
         );
         let failing = client.run_inline("MULTI\r\nSET a x\r\nINCR a\r\nGET a\r\nEXEC").await;
         assert!(failing.ends_with("*3 +OK -ERR value is not an integer or out of range $1 x"), "{failing}");
-    });
-}
-
-/// What no replica could read would halt the shard.
-#[test]
-fn commands_with_too_many_arguments_are_refused_or_split() {
-    for shards in [1, 6] {
-        with_port(shards, async |port| {
-            let mut client = RespTestClient::connect(&port);
-            for count in [16_384, 70_000] {
-                let args = "$1\r\nx\r\n".repeat(count);
-                let command = |start: &str, own: usize| format!("*{}\r\n{start}{args}", count + own);
-                client.send(command("$5\r\nRPUSH\r\n$4\r\n{t}l\r\n", 2)).await;
-                let refused = client.run_inline("PING").await;
-                assert!(refused.starts_with(&format!("-ERR the command has {} words", count + 1)));
-                client.send(command("$3\r\nDEL\r\n", 1)).await;
-                client.send(command("$6\r\nEXISTS\r\n", 1)).await;
-                assert_eq!(client.run_inline("PING").await, ":0 :0 +PONG");
-            }
-            assert_eq!(client.run_inline("SET {t}a 1\r\nGET {t}a\r\nLLEN {t}l").await, "+OK $1 1 :0");
-        });
-    }
-}
-
-/// A log entry has a bounded size, and what does not fit must not get there.
-#[test]
-fn commands_too_large_for_a_log_entry_are_refused_early() {
-    with_port(6, async |port| {
-        let mut client = RespTestClient::connect(&port);
-        let value = "v".repeat(1 << 20);
-        let pair = |n| format!("$4\r\n{{t}}{n}\r\n$1048576\r\n{value}\r\n");
-        let set = |n| format!("*3\r\n$3\r\nSET\r\n{}", pair(n));
-        client.send(["*5\r\n$4\r\nMSET\r\n", &pair(1), &pair(2)].concat()).await;
-        let refused = client.run_inline("PING").await;
-        assert!(refused.starts_with("-ERR the command has 2097"), "{refused}");
-        client.send(["MULTI\r\n", &set(1), &set(2), "EXEC\r\n"].concat()).await;
-        let refused = client.run_inline("EXISTS {t}1").await;
-        let expected = "+OK +QUEUED -ERR the transaction is too long -EXECABORT Transaction discarded \
-                        because of previous errors. :0";
-        assert_eq!(refused, expected);
-        // Without a transaction they are no trouble.
-        client.send([set(1), set(2), set(3)].concat()).await;
-        assert_eq!(client.run_inline("STRLEN {t}3").await, "+OK +OK +OK :1048576");
     });
 }
 

@@ -35,7 +35,7 @@ fn a_del_too_large_for_one_entry_still_runs() {
         let keys: Vec<_> = (0..17_000).map(|n| format!("{{t}}{n:0130}")).collect();
         client.run_inline(&format!("MSET {} 1 {} 1", keys[0], keys[16_999])).await;
         let command = |name: &str| encode_command(&[vec![name.to_owned()], keys.clone()].concat());
-        assert!(client.run_encoded(&command("MGET")).await.starts_with("-ERR the command has"));
+        assert!(client.run_encoded(&command("MGET")).await.starts_with("*17000\r\n$1\r\n1"));
         assert!(client.run_encoded(&command("DEL")).await.starts_with(":2"));
     });
 }

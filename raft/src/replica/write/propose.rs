@@ -307,7 +307,10 @@ impl ProposeLoop {
         let Some(effects) = self.run_scripts(entry, leader.as_ref()).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
-        let EntryWithScriptsResolved { entry, script_replies, overflow } = effects;
+        let EntryWithScriptsResolved { pieces, entry, script_replies, overflow } = effects;
+        if self.propose_pieces(pieces, stamp, leader.as_ref(), &waiting[0].reservation).await.is_none() {
+            return self.fail_batch_as_not_leader(waiting);
+        }
         let overflow = overflow.into_iter().zip(waiting.split_off(entry.commands.len()));
         let overflow = overflow.map(|(command, waiting)| Proposal { command, waiting }).collect();
         self.propose_entry_and_await_apply(entry, waiting, script_replies, leader).await;

@@ -14,17 +14,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
+use steadfast_codec::types::LogTime;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::propose::ProposeLoop;
 use crate::replica::Shard;
-use crate::replica::types::{self, OpenraftLeaderId};
+use crate::replica::types::{self, EncodedEntry, OpenraftLeaderId, ProposalCallback};
+use crate::wal::WalReservation;
 
 const BUSY: Failure = Failure::from_static(
     FailureKind::Busy,
@@ -79,6 +82,28 @@ impl ProposeLoop {
         };
         let effects = self.replica.blocking_thread().run(run).await;
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
+    }
+
+    /// Logs the pieces of a script's writes. Other writes wait, since they would change the state that it ran on.
+    /// `None`: this replica no longer leads, or its log is full.
+    pub(crate) async fn propose_pieces(
+        &self,
+        pieces: Vec<WriteRequest>,
+        stamp: LogTime,
+        leader: Option<&OpenraftLeaderId>,
+        reservation: &WalReservation,
+    ) -> Option<()> {
+        for piece in pieces {
+            let commands = vec![LogCommand::Write(piece)];
+            let entry =
+                codec::encode_entry(&TimestampedLogCommands { stamp, expired_max: 0, eviction: None, commands });
+            let _room = reservation.reserve_another(entry.len() as u64).ok()?;
+            let (sender, result) = oneshot::channel();
+            let responder = ProposalCallback(Box::new(move |result| drop(sender.send(result))));
+            self.raft.write(EncodedEntry(entry)).responder(responder).with_leader(*leader?).await.ok()?;
+            result.await.ok()?.ok()?;
+        }
+        Some(())
     }
 }
 

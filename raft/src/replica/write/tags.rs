@@ -38,7 +38,9 @@ pub(super) fn tag_commands(
         let result = match script_replies.get(usize::from(position)).and_then(Option::as_ref) {
             None => TaggedResult::OfCommand,
             // A script that wrote nothing can simply run again.
-            Some(_) if command.as_write_request().is_some_and(|it| it.commands.is_empty()) => continue,
+            Some(_) if command.as_write_request().is_some_and(|it| it.commands.is_empty() && it.upload.is_none()) => {
+                continue;
+            }
             Some(reply) => {
                 let Some(result) = reply.write_result() else { continue };
                 match room_bytes.checked_sub(ValueWithCodec(AnyWriteResult, result).encoded_len()) {

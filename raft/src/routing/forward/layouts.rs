@@ -58,8 +58,9 @@ layout!(enum RequestRefusal, "refusal" {
     12 => OldRelease,
     13 => KeyFull { node, bytes_max },
     14 => OverLimit(violation),
+    15 => TooLarge { why: TruncatedU16Text },
 } except Forbidden);
-layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 5 => LargeReplies });
+layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies });
 
 layout!(enum UnknownOutcomeCause, "doubt" {
     1 => Deadline { shard, waited_ms },

@@ -216,6 +216,7 @@ fn is_transient(error: &RequestError) -> bool {
             | RequestRefusal::DiskFull { .. }
             | RequestRefusal::MemoryFull { .. }
             | RequestRefusal::KeyFull { .. }
+            | RequestRefusal::TooLarge { .. }
             | RequestRefusal::OverLimit(_) => false,
         },
     }

@@ -33,6 +33,7 @@ use crate::node::replicas::LocalReplicas;
 use crate::transport::peer::PeerHandle;
 
 pub mod notifications;
+mod parts;
 mod registry;
 mod relay;
 mod survey;

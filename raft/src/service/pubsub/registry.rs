@@ -415,7 +415,8 @@ impl SubscriberBacklog {
         }
         waiting.bytes += delivery.message.accounted_bytes();
         waiting.deliveries.push_back(delivery);
-        let is_behind = limits::UNREAD_BYTES_MAX < waiting.bytes;
+        // One message may be as large as the whole allowance.
+        let is_behind = limits::UNREAD_BYTES_MAX < waiting.bytes && 1 < waiting.deliveries.len();
         drop(waiting);
         if is_behind {
             self.drop_subscriber();

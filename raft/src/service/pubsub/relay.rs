@@ -18,14 +18,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::types::NodeId;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use super::parts::{self, PartialFrames};
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind, supports_pubsub};
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
-use crate::transport::link::PendingPeerResponse;
+use crate::transport::frame::PeerRequestRefusal;
 
 const VERSION: u8 = 1;
 /// Bytes past which a frame takes no further message.
@@ -70,6 +70,7 @@ pub(super) struct PubSubRelay {
     filled: Notify,
     /// Notified when a queue has space again.
     sent: Notify,
+    incoming: PartialFrames,
 }
 
 #[derive(Debug, Default)]
@@ -203,7 +204,7 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
             let asked = channels.send_relay_frame(node, body);
             under_way.push(async move {
                 let answer = match asked {
-                    Some(waiting) => waiting.await.ok(),
+                    Some(waiting) => waiting.await,
                     None => None,
                 };
                 (node, answer)
@@ -218,12 +219,13 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
 }
 
 impl PubSubBroker {
-    fn send_relay_frame(&self, node: NodeId, body: Bytes) -> Option<PendingPeerResponse> {
+    fn send_relay_frame(&self, node: NodeId, body: Bytes) -> Option<impl Future<Output = Option<Bytes>>> {
         let peer = self.ctx.transport().peer(node).filter(supports_pubsub)?;
-        peer.request(PeerRequestKind::Publish, GroupId::default(), body).ok()
+        Some(parts::send_frame(peer, body))
     }
 
-    pub(crate) fn deliver_relayed_messages(&self, mut body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) fn deliver_relayed_messages(&self, from: NodeId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        let Some(mut body) = self.relay.incoming.receive(from, body)? else { return Ok(Bytes::new()) };
         body.expect_version(VERSION, "published messages")?;
         let mut counts = BytesMut::new();
         while !body.is_empty() {

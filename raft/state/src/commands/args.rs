@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Value};
 
 use super::CommandSpec;
@@ -18,6 +19,7 @@ pub struct RedisArgParser<'a> {
     db: Database,
     args: std::slice::Iter<'a, Bytes>,
     release: ReleaseVersion,
+    value_bytes_max: usize,
 }
 
 /// How many arguments a command takes after its name.
@@ -86,12 +88,21 @@ impl ExpiryTime {
 impl<'a> RedisArgParser<'a> {
     pub(crate) fn new(operation: &'static CommandSpec, call: &'a RedisCall) -> Self {
         let release = if call.db == Database::ZERO { ReleaseVersion::FIRST } else { ReleaseVersion::V0_3 };
-        Self { operation, db: call.db, args: call.args.iter(), release }
+        Self { operation, db: call.db, args: call.args.iter(), release, value_bytes_max: limits::LARGE_VALUE_BYTES_MAX }
     }
 
     /// Returns the database of the call.
     pub(crate) fn db(&self) -> Database {
         self.db
+    }
+
+    /// Makes it refuse longer values.
+    pub(crate) fn with_value_bytes_max(self, value_bytes_max: usize) -> Self {
+        Self { value_bytes_max, ..self }
+    }
+
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max
     }
 
     /// Declares that `release` introduced the last option.
@@ -142,7 +153,7 @@ impl<'a> RedisArgParser<'a> {
     }
 
     pub(crate) fn next_value(&mut self) -> Result<Value, Failure> {
-        Ok(Value::try_from(self.next_bytes()?.clone())?)
+        Ok(Value::within(self.next_bytes()?.clone(), self.value_bytes_max)?)
     }
 
     pub(crate) fn remaining_values(&mut self) -> Result<Vec<Value>, Failure> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 
 use super::CommandSpec;
+use super::args::parse_integer;
 use crate::entry::call::RedisCall;
 use crate::keyspace::Keyspace;
 
@@ -18,7 +19,7 @@ const UNBOUNDED_STEPS: u64 = u32::MAX as u64;
 const COLLECTION_BYTES_PER_STEP: u64 = 32;
 /// Bytes of a string that one step copies or counts.
 const STRING_BYTES_PER_STEP: u64 = 4 << 10;
-/// Steps for the longest string.
+/// Steps for the longest string of release 0.2.
 const STRING_STEPS_MAX: u64 = limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_STEP;
 /// Steps for decoding and merging a HyperLogLog.
 const SKETCH_STEPS: u64 = 32;
@@ -37,6 +38,8 @@ pub struct CommandCost {
 #[derive(Clone, Copy, Debug)]
 enum CommandWorkFormula {
     Fixed(u64),
+    /// The string of its key, and the length that it pads it to.
+    Padded,
     /// The strings of its keys.
     Strings,
     /// All that its keys hold.
@@ -71,8 +74,8 @@ impl CommandCost {
     pub(crate) const TRIM: Self = Self::of(CommandWorkFormula::Trim);
     /// It stores a string again, but leaves a collection in place.
     pub(crate) const STRINGS: Self = Self::of(CommandWorkFormula::Strings);
-    /// It may write the longest string.
-    pub(crate) const LONGEST_STRING: Self = Self::of(CommandWorkFormula::Fixed(STRING_STEPS_MAX));
+    /// It stores a string again, and may pad it to any length.
+    pub(crate) const LONGEST_STRING: Self = Self::of(CommandWorkFormula::Padded);
     /// It changes one HyperLogLog.
     pub(crate) const SKETCH: Self = Self::of(CommandWorkFormula::Fixed(SKETCH_STEPS));
     /// It merges one for each argument.
@@ -124,6 +127,9 @@ impl RedisCall {
         let heeds_groups = |arg: &Bytes| arg.eq_ignore_ascii_case(b"ACKED") || arg.eq_ignore_ascii_case(b"DELREF");
         let data_steps = match self.cost().work {
             CommandWorkFormula::Fixed(steps) => steps,
+            CommandWorkFormula::Padded => {
+                self.keys().map(string).sum::<u64>() + self.padded_bytes_max() / STRING_BYTES_PER_STEP
+            }
             CommandWorkFormula::Strings => self.keys().map(string).sum(),
             CommandWorkFormula::Pop if self.args.len() == 1 => 0,
             CommandWorkFormula::Trim if !self.args.iter().any(heeds_groups) => 0,
@@ -136,9 +142,30 @@ impl RedisCall {
         self.args.len() as u64 + data_steps + self.string_scan_work_estimate()
     }
 
-    /// Returns its steps of scanning strings, which its budget of items does not bound.
+    /// Returns an upper bound on the length of a string that it may create besides its arguments.
+    pub(crate) fn padded_bytes_max(&self) -> u64 {
+        let number = |word: &[u8]| parse_integer(word).map_or(0, i64::unsigned_abs);
+        // A bit field has up to 8 bytes, and `#` counts in fields.
+        let bits = |word: &[u8]| word.strip_prefix(b"#").map_or(number(word) / 8, |it| number(it).saturating_mul(8));
+        let bytes = match (CommandSpec::by_number(self.operation).map(|it| it.name), &self.args[..]) {
+            (Some("SETRANGE"), [_, offset, ..]) => number(offset),
+            (Some("SETBIT"), [_, offset, ..]) => bits(offset),
+            (Some("BITFIELD"), args) => {
+                let is_write = |word: &[u8]| word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY");
+                args.windows(3).filter(|it| is_write(&it[0])).map(|it| bits(&it[2])).max().unwrap_or(0)
+            }
+            (Some("BITOP"), _) => u64::MAX,
+            _ => 0,
+        };
+        bytes.min(limits::LARGE_VALUE_BYTES_MAX as u64)
+    }
+
+    /// Returns its steps of scanning strings, which its budget of items does not bound. A read with very many arguments
+    /// has enough to run in the background.
     pub(super) fn string_scan_work_estimate(&self) -> u64 {
-        let CommandWorkFormula::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
+        let CommandWorkFormula::Scan { steps, steps_per_word } = self.cost().work else {
+            return if limits::QUICK_VISITS_MAX < self.args.len() { limits::QUICK_VISITS_MAX as u64 + 1 } else { 0 };
+        };
         steps + steps_per_word * self.args.len() as u64
     }
 

@@ -451,16 +451,25 @@ impl KeySpec {
     }
 }
 
+/// Validates a call within the limits that all releases take.
+pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
+    validate_call_within(call, release, limits::RequestLimits::V0_2)
+}
+
 /// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
 /// nodes run.
-pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
+pub fn validate_call_within(
+    call: &RedisCall,
+    release: ReleaseVersion,
+    limits: limits::RequestLimits,
+) -> Result<&'static CommandSpec, Failure> {
     let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
-    let (words, words_max) = (call.args.len(), limits::CALL_ARGS_MAX);
+    let (words, words_max) = (call.args.len(), limits.command_args_max);
     if words_max < words {
-        let why = format!("the command has {words} words; one has at most {words_max}, so send several");
+        let why = format!("the command has {words} words, and command_args_max is {words_max}, so send several");
         return Err(Failure::limit_exceeded(why));
     }
-    let mut args = RedisArgParser::new(operation, call);
+    let mut args = RedisArgParser::new(operation, call).with_value_bytes_max(limits.value_bytes_max);
     let parsed = match operation.handler {
         CommandHandler::Read(parse) => parse(&mut args).map(drop),
         CommandHandler::Write(parse) | CommandHandler::Copy(parse) => parse(&mut args).map(drop),
@@ -592,7 +601,8 @@ fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> RedisRe
         let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
-        parse(&mut RedisArgParser::new(operation, call))?(edit.set_event_name(operation.name))
+        let mut args = RedisArgParser::new(operation, call).with_value_bytes_max(edit.value_bytes_max());
+        parse(&mut args)?(edit.set_event_name(operation.name))
     };
     run().unwrap_or_else(RedisReply::from)
 }

@@ -9,7 +9,7 @@ use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
-use crate::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
+use crate::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, UploadStep, WriteRequest};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
@@ -23,7 +23,7 @@ impl WriteRequest {
     /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::for_key_bytes);
-        slot.or_else(|| self.calls().find_map(RedisCall::slot))
+        slot.or_else(|| self.calls().find_map(RedisCall::slot)).or_else(|| Some(self.upload.as_ref()?.0.slot))
     }
 
     /// Whether a condition, or a command other than a call, has a key that needs release 0.3.
@@ -35,6 +35,7 @@ impl WriteRequest {
     /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
         self.calls().any(|call| call.as_script().is_some())
+            || matches!(self.upload_step(), Some(UploadStep::Commit { has_scripts: true }))
     }
 
     pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {

@@ -17,7 +17,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
+use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_db, parse_integer};
@@ -231,6 +231,18 @@ impl ScriptScratchKeyspace {
         (self.keyspace, self.written)
     }
 
+    /// Returns what a script may write: two of the longest values, in as many commands as a transaction has by default.
+    fn limits(&self) -> RequestLimits {
+        match self.context.map_or(0, |context| context.value_bytes_max) {
+            ..=limits::VALUE_BYTES_MAX => {
+                RequestLimits { transaction_commands_max: limits::SCRIPT_WRITES_MAX, ..RequestLimits::V0_2 }
+            }
+            value_bytes_max => {
+                RequestLimits { value_bytes_max, request_bytes_max: 2 * value_bytes_max, ..RequestLimits::DEFAULT }
+            }
+        }
+    }
+
     pub(crate) fn now(&self) -> LogTime {
         self.keyspace.now()
     }
@@ -311,7 +323,8 @@ impl ScriptScratchKeyspace {
             return Err(NOT_ALLOWED.into());
         }
         let call = RedisCall { operation: number, db: self.db, args };
-        super::validate_call(&call, self.keyspace.release())
+        let limits = RequestLimits { value_bytes_max: self.limits().value_bytes_max, ..RequestLimits::V0_2 };
+        super::validate_call_within(&call, self.keyspace.release(), limits)
             .map_err(|why| if why.kind() == FailureKind::WrongArity { WRONG_ARITY.into() } else { why })?;
         if let Some(args) = call.geosearchstore_args() {
             return self.validate_and_execute(b"GEOSEARCHSTORE", args);
@@ -411,8 +424,8 @@ impl ScriptScratchKeyspace {
         }
         let message = ScriptPublishedMessage { is_sharded, channel, payload };
         self.bytes += message.encoded_size();
-        if limits::TRANSACTION_BYTES_MAX < self.bytes {
-            return Err(Failure::limit_exceeded("the script publishes and writes too much"));
+        if self.limits().request_bytes_max < self.bytes {
+            return Err(Failure::limit_exceeded("the script publishes and writes more than twice value_bytes_max"));
         }
         self.published.push(message);
         Ok(RedisReply::Integer(0))
@@ -458,9 +471,10 @@ impl ScriptScratchKeyspace {
             return run_read_call(call, &self.keyspace.read_view(self.now(), aside));
         }
         let bytes = self.bytes + call.encoded_bytes();
-        if limits::TRANSACTION_BYTES_MAX < bytes || self.written.len() == limits::SCRIPT_WRITES_MAX {
-            let (most, in_all) = (limits::SCRIPT_WRITES_MAX, limits::TRANSACTION_BYTES_MAX);
-            let why = format!("a script writes {most} times at most, and {in_all} bytes in all");
+        let RequestLimits { transaction_commands_max: most, request_bytes_max: in_all, .. } = self.limits();
+        if in_all < bytes || self.written.len() == most {
+            let why =
+                format!("a script writes {most} times at most, and {in_all} bytes in all (twice value_bytes_max)");
             return Failure::limit_exceeded(why).into();
         }
         if let Some(undo) = &mut self.undo {

@@ -3,7 +3,7 @@
 //! Operations need no encoding of their own: their arguments are stored, forwarded and replayed as sent.
 //!
 //! ```text
-//!   call     database u4 | operation u12 | words u16 | (length u32 | bytes) ...
+//!   call     database u4 | operation u12 | words u16, or 65,535 and u32 | (length u32 | bytes) ...
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
 //!            5 failed: length u32 | text | 6 status: length u32 | text
 //!            7 map: count u32 | (output | output) ...   8 pairs: the same   9 set: as a list
@@ -19,8 +19,8 @@ use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key};
 use steadfast_codec::{
-    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, LengthPrefixedListCodec, layout,
-    limits,
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, LengthPrefixedListCodec,
+    LongListCodec, layout, limits,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,24 +138,24 @@ impl RedisCall {
     }
 }
 
-/// The calls of a batch or of a forwarded query.
+/// The calls of a forwarded query.
 pub const CALLS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
 impl Encode for RedisCall {
     #[inline]
     fn put(&self, out: &mut impl ByteSink) {
         out.assert_encodable(|| self.operation >> OPERATION_BITS == 0, "number of an operation");
-        (u16::from(self.db.number()) << OPERATION_BITS | self.operation, &self.args).put(out);
+        (u16::from(self.db.number()) << OPERATION_BITS | self.operation).put(out);
+        LongListCodec.put(&self.args, out);
     }
 }
 
-// `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
 impl Decode for RedisCall {
     #[inline]
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let head: u16 = input.read()?;
         let db = Database::new((head >> OPERATION_BITS) as u8).expect("four bits are a database");
-        Ok(Self { operation: head % (1 << OPERATION_BITS), db, args: input.read()? })
+        Ok(Self { operation: head % (1 << OPERATION_BITS), db, args: LongListCodec.get(input)? })
     }
 }
 

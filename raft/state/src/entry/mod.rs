@@ -19,6 +19,7 @@ pub mod namespace;
 pub mod reply;
 pub mod request;
 pub mod tag;
+pub mod upload;
 
 use self::eviction::EvictionLimitsAndReads;
 use self::meta::MetaCommand;

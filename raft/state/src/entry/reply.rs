@@ -29,6 +29,8 @@ pub enum LogCommandResult {
     },
     /// It would have exceeded a limit of a namespace, so nothing changed.
     OverLimit(Box<NamespaceViolation>),
+    /// The shard has no room for an upload, or has dropped it, so nothing changed.
+    NoUpload,
     /// The shard owns the slots of its newest `OwnSlots`, this one or a later one.
     Owned {
         /// The version of the slot map in force.

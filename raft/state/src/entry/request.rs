@@ -8,8 +8,9 @@
 //!   POST /v1/txn        any                  Get, Put, ...       Transaction
 //! ```
 
+use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
-use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
+use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
 use super::access::UserRights;
 use super::call::{RedisCall, ScriptTimeLimit};
@@ -27,6 +28,8 @@ pub struct WriteRequest {
     pub commands: SmallVec<[KeyCommand; 1]>,
     /// What a failed condition or command means for the others.
     pub mode: SingleTxnOrBatchMode,
+    /// Set if it is a step of the upload of a larger request. It then has no conditions or commands.
+    pub upload: Option<Box<(Upload, UploadStep)>>,
 }
 
 /// The rules that a request runs by. The constructors of [`WriteRequest`] say which commands each takes.
@@ -46,6 +49,11 @@ pub enum SingleTxnOrBatchMode {
     Batch(BatchExecutionContext),
 }
 
+impl SingleTxnOrBatchMode {
+    /// The mode of the commit of an uploaded transaction.
+    pub(super) const EMPTY_TRANSACTION: Self = Self::Transaction { otherwise: Vec::new(), read_bytes_max: 0 };
+}
+
 /// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (decision 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchExecutionContext {
@@ -58,6 +66,8 @@ pub struct BatchExecutionContext {
     pub output_bytes_max: u32,
     /// Most collection items that each call scans.
     pub visits_max: u32,
+    /// The sender's `value_bytes_max`. 0: none, as before 0.3, so that the limits of release 0.2 hold.
+    pub value_bytes_max: u32,
     /// The seed for calls that choose at random.
     pub seed: u64,
     /// The permissions of scripts among the calls, for the leader that runs them. `None`: unrestricted.
@@ -114,6 +124,32 @@ pub enum Predicate {
     },
 }
 
+/// Names an [upload](super::upload), and the slot that routes its steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Upload {
+    pub id: u64,
+    pub slot: Slot,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UploadStep {
+    /// Stages the next bytes of the encoded request. Repeating it changes nothing.
+    Piece(UploadPiece),
+    /// Applies the staged request, and drops it. One with scripts may have to run twice, so it stays until discarded.
+    Commit { has_scripts: bool },
+    /// Drops what is staged.
+    Discard,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UploadPiece {
+    pub offset: u32,
+    pub total_bytes: u32,
+    /// A first piece is refused if the shard's uploads would have more bytes together.
+    pub staged_bytes_max: u32,
+    pub bytes: Bytes,
+}
+
 impl WriteRequest {
     /// Returns a put, delete or increment. `predicate` tests its key for presence or revision.
     pub fn single(command: KeyCommand, predicate: Option<Predicate>) -> Self {
@@ -130,7 +166,7 @@ impl WriteRequest {
         read_bytes_max: u32,
     ) -> Self {
         let mode = SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max };
-        Self { conditions, commands: then.into(), mode }
+        Self { conditions, commands: then.into(), mode, upload: None }
     }
 
     /// Returns a batch. Each condition is [`Predicate::Unchanged`].
@@ -140,7 +176,7 @@ impl WriteRequest {
         options: BatchExecutionContext,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
-        Self { conditions, commands, mode: SingleTxnOrBatchMode::Batch(options) }
+        Self { conditions, commands, mode: SingleTxnOrBatchMode::Batch(options), upload: None }
     }
 
     /// Returns its options, if it is a batch.
@@ -184,8 +220,17 @@ impl WriteRequest {
         }
     }
 
-    /// Whether it is a read-only transaction, for which an unknown outcome is harmless.
+    /// Returns the step of an upload that it is, if it is one.
+    pub fn upload_step(&self) -> Option<&UploadStep> {
+        self.upload.as_deref().map(|(_, step)| step)
+    }
+
+    /// Whether it changes no key, so that an unknown outcome is harmless: a read-only transaction, or a step of an
+    /// upload other than its commit.
     pub fn is_read_only(&self) -> bool {
+        if let Some(step) = self.upload_step() {
+            return !matches!(step, UploadStep::Commit { .. });
+        }
         matches!(self.mode, SingleTxnOrBatchMode::Transaction { .. })
             && self.all_commands().all(|command| matches!(command, KeyCommand::Get(_)))
     }
@@ -194,7 +239,7 @@ impl WriteRequest {
 /// A put, delete or increment without a condition.
 impl From<KeyCommand> for WriteRequest {
     fn from(command: KeyCommand) -> Self {
-        Self { conditions: Vec::new(), commands: smallvec![command], mode: SingleTxnOrBatchMode::Single }
+        Self { conditions: Vec::new(), commands: smallvec![command], mode: SingleTxnOrBatchMode::Single, upload: None }
     }
 }
 

@@ -476,6 +476,10 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.release
     }
 
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        self.context.value_bytes_max
+    }
+
     pub(crate) fn deadline_after(&self, ttl: TtlMs) -> LogTime {
         LogTime(self.now().0.saturating_add(ttl.0))
     }

@@ -4,9 +4,11 @@
 //!   header    version u8 = 3 to 8 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
-//!             since version 8: | the release whose rules apply | [`RemovedKeyTable`]
+//!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
+//!   each piece of an upload
+//!             id u64 | total bytes u32 | deadline u64 | bytes
 //!   each key, ascending by database and name
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
@@ -18,7 +20,8 @@
 //!
 //! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
-//! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release.
+//! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
+//! or while an upload is staged.
 //! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
@@ -39,6 +42,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::ShardStateMachine;
 use super::meta::ClusterMap;
+use super::uploads::StagedPiece;
 use crate::entry::eviction::EvictionPolicy;
 use crate::keyspace::access_stats::EvictionAccessStats;
 use crate::keyspace::namespaces::NamespaceEvictionState;
@@ -72,7 +76,8 @@ impl ShardStateMachine {
         let settings = [self.meta.users().version, self.meta.libraries().version, self.meta.namespaces().version];
         let all_uses =
             [access_stats].into_iter().chain(self.namespaces().eviction_states().iter().map(|it| &it.access_stats));
-        let version = if ReleaseVersion::V0_3 <= self.keyspace.release() {
+        let pieces = self.uploads.pieces();
+        let version = if ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty() {
             CONTENT_VERSION
         } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {
             CONTENT_VERSION_QUEUES
@@ -98,10 +103,12 @@ impl ShardStateMachine {
         }
         if CONTENT_VERSION_QUEUES < version {
             (self.keyspace.release(), self.keyspace.removals()).put(&mut buffer);
+            buffer.put_len32(pieces.len());
         }
         SnapshotChunkEncoder {
             buffer,
             version,
+            pieces: pieces.into_iter(),
             keys: self.keyspace.iter(),
             items: None,
             uses: all_uses.flat_map(access_stats_parts),
@@ -120,6 +127,7 @@ struct SnapshotChunkEncoder<'a, U> {
     /// What the next chunk begins with. At most a chunk and one key with its value, or one item.
     buffer: BytesMut,
     version: u8,
+    pieces: std::vec::IntoIter<StagedPiece>,
     keys: tree::KeyTreeIter<'a>,
     /// The remaining items of a collection.
     items: Option<(&'a Collection, sequence::SequenceIter<'a>)>,
@@ -149,6 +157,10 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
                     Some(item) => collection.encode_item(&mut self.buffer, item),
                     None => self.items = None,
                 }
+                continue;
+            }
+            if let Some(piece) = self.pieces.next() {
+                piece.put(&mut self.buffer);
                 continue;
             }
             let Some(stored) = self.keys.next() else {
@@ -192,6 +204,8 @@ pub struct SnapshotStateLoader {
     partial: Option<PartialCollection>,
     /// How many keys are still to come. `None` before the header.
     keys_left: Option<u64>,
+    /// How many pieces of uploads come before them.
+    pieces_left: u32,
     /// The key usage data read so far, and what remains.
     uses: (EvictionAccessStats, AccessStatsLeftToLoad),
     /// The same for each namespace.
@@ -274,7 +288,9 @@ impl SnapshotStateLoader {
     pub fn finish(self) -> Result<ShardStateMachine, StateLoadError> {
         match (self.partial, self.keys_left, self.uses) {
             (None, Some(0), (uses, left))
-                if left.is_empty() && self.activity.iter().all(|(_, left)| left.is_empty()) =>
+                if self.pieces_left == 0
+                    && left.is_empty()
+                    && self.activity.iter().all(|(_, left)| left.is_empty()) =>
             {
                 let mut state = self.state;
                 state.keyspace.set_access_stats(uses);
@@ -305,9 +321,14 @@ impl SnapshotStateLoader {
                     namespaces.map(|_| decode_namespace_evict_state(&mut input, version)).collect::<Result<_, _>>()?;
                 if CONTENT_VERSION_QUEUES < version {
                     decode_release_and_removals(&mut input, &mut state.keyspace)?;
+                    self.pieces_left = input.read()?;
                 }
                 (self.version, self.state) = (version, state);
                 self.keys_left = Some(keys);
+            }
+            (None, Some(_)) if 0 < self.pieces_left => {
+                self.state.uploads.append(input.read()?);
+                self.pieces_left -= 1;
             }
             (None, Some(0)) => {
                 let of_namespaces = self.activity.iter_mut().map(|(it, left)| (&mut it.access_stats, left));
@@ -387,7 +408,7 @@ fn decode_snapshot_header(input: &mut &[u8]) -> Result<(u8, ShardStateMachine, u
 /// Decodes the end of the header from `input`.
 fn decode_release_and_removals(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), DecodeError> {
     let (release, removals): (ReleaseVersion, RemovedKeyTable) = input.read()?;
-    if !(ReleaseVersion::V0_3..=ReleaseVersion::LATEST).contains(&release) {
+    if ReleaseVersion::LATEST < release {
         return Err(DecodeError::invalid(format!("it is of release {release}: upgrade this node")));
     }
     keyspace.upgrade_release(release);

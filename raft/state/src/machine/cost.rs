@@ -4,14 +4,19 @@ use steadfast_codec::{Encode, limits};
 
 use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
+use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, UploadStep, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
 
 const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
 /// Steps for a command or condition that is not a call.
 const ITEM_STEPS: u64 = 2;
+/// Steps for joining or applying an upload: enough to do it off the runtime.
+const UPLOAD_STEPS: u64 = limits::QUICK_STEPS_MAX + 1;
+/// Steps for staging one of its other pieces.
+const PIECE_STEPS: u64 = 256;
 /// Steps for choosing and evicting a key.
 const EVICTION_STEPS: u64 = 4;
 
@@ -28,6 +33,13 @@ impl ShardStateMachine {
 
     pub fn estimate_command_steps(&self, command: &LogCommand) -> u64 {
         let Some(request) = command.as_write_request() else { return ITEM_STEPS };
+        match request.upload_step() {
+            None | Some(UploadStep::Discard) => {}
+            Some(UploadStep::Piece(it)) if it.offset as usize + it.bytes.len() < it.total_bytes as usize => {
+                return PIECE_STEPS;
+            }
+            Some(UploadStep::Piece(_) | UploadStep::Commit { .. }) => return UPLOAD_STEPS,
+        }
         let calls = request.calls().map(|call| call.estimated_work_steps(&self.keyspace));
         ITEM_STEPS * request.transaction_item_count() as u64 + calls.sum::<u64>()
     }
@@ -37,7 +49,7 @@ impl ShardStateMachine {
             (SingleTxnOrBatchMode::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
             (SingleTxnOrBatchMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
-            _ => false,
+            _ => request.is_read_only(),
         };
         if command.as_write_request().is_none_or(adds_nothing) {
             return MemoryGrowth::default();
@@ -59,8 +71,8 @@ impl ShardStateMachine {
     pub fn growth_max(command: &LogCommand) -> u64 {
         let Some(request) = command.as_write_request() else { return 0 };
         // Some calls write more than their arguments: a bit set far past the end.
-        let more = request.calls().count() as u64 * limits::VALUE_BYTES_MAX as u64;
-        stored_bytes_max(request).saturating_add(more)
+        let more = request.calls().map(|call| call.padded_bytes_max() + limits::VALUE_BYTES_MAX as u64);
+        stored_bytes_max(request).saturating_add(more.sum())
     }
 
     /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
@@ -69,22 +81,26 @@ impl ShardStateMachine {
         let Some(batch) = command.as_write_request().filter(|it| it.batch_options().is_some()) else {
             return Self::growth_max(command);
         };
-        let collections =
-            batch.calls().flat_map(|call| call.keys().map(|key| self.keyspace.collection_bytes(call.db, key)));
-        let existing = match collections.max().unwrap_or(0) {
-            0 => 0,
-            // Data moved between keys is not in the arguments.
-            largest => {
-                let moves = batch.calls().filter(|call| 1 < call.keys().count()).count();
-                largest + moves as u64 * limits::VALUE_BYTES_MAX as u64
-            }
-        };
-        stored_bytes_max(batch).saturating_add(existing).max(STRING_KEY_BYTES_MAX)
+        let largest = batch
+            .calls()
+            .flat_map(|call| call.keys().map(|key| self.keyspace.key_and_value_size(call.db, key)))
+            .max()
+            .unwrap_or(0);
+        // Data moved between keys is not in the arguments, and neither is padding.
+        let moves = batch.calls().filter(|call| 1 < call.keys().count()).count();
+        let moved =
+            moves as u64 * largest.min(CommandLimitsAndSeed::for_atomicity_mode(&batch.mode).value_bytes_max as u64);
+        let padded = batch.calls().map(RedisCall::padded_bytes_max).max().unwrap_or(0);
+        stored_bytes_max(batch).saturating_add(largest + moved + padded).max(STRING_KEY_BYTES_MAX)
     }
 }
 
-/// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data.
+/// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data, or
+/// if they are in an upload.
 fn stored_bytes_max(request: &WriteRequest) -> u64 {
+    if request.upload.is_some() {
+        return if request.is_read_only() { 0 } else { u64::MAX };
+    }
     if request.calls().any(RedisCall::copies_stored_data) {
         return u64::MAX;
     }

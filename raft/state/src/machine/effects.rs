@@ -13,8 +13,9 @@
 //! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptResultAndRevision::substitute_result_in`] verifies
 //! it.
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, Slot};
+use steadfast_codec::{Encode, limits};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::ShardStateMachine;
 use crate::commands::check_reply_size;
@@ -22,7 +23,7 @@ use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, Sc
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::eviction::EVICTION_BYTES;
 use crate::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
-use crate::entry::request::{BatchExecutionContext, WriteRequest};
+use crate::entry::request::{BatchExecutionContext, Upload, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::AppliedKeyChanges;
@@ -30,6 +31,9 @@ use crate::limit;
 
 #[derive(Debug)]
 pub struct EntryWithScriptsResolved {
+    /// The upload of a script's writes that exceed an entry. Each piece goes into the log before `entry`, with its
+    /// stamp, and with nothing that changes a key.
+    pub pieces: Vec<WriteRequest>,
     /// The entry as it goes into the log.
     pub entry: TimestampedLogCommands,
     /// For each command that had scripts, the reply to its client.
@@ -81,37 +85,43 @@ impl ShardStateMachine {
         let TimestampedLogCommands { stamp, expired_max, eviction, commands } = entry;
         let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time_and_expire_keys(stamp, expired_max, &mut changes);
+        self.uploads.remove_expired(self.now());
+        let mut pieces = Vec::new();
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
         let mut commands = commands.into_iter();
         while let Some(command) = commands.next() {
-            let (mut instead, mut reply) = (None, None);
+            let (mut instead, mut reply, mut its_pieces) = (None, None, Vec::new());
             if let LogCommand::Write(batch) = &command
                 && let Some(options) = batch.batch_options()
                 && batch.has_scripts()
             {
                 scripts -= 1;
                 let (calls, result) = self.run_script_batch_into_writes(batch, options, run);
-                instead = Some(calls);
+                instead = Some(LogCommand::Write(upload_if_large(calls, batch, &mut its_pieces)));
                 reply = Some(ScriptResultAndRevision { result, applied: self.revision() });
             } else if 0 < scripts {
                 // Later commands see its effects.
                 self.apply_command(&command, &mut changes);
             }
             bytes += codec::command_encoded_len(instead.as_ref().unwrap_or(&command));
-            if limits::ENTRY_BYTES_MAX < bytes && !done.is_empty() {
+            // An upload ends the entry, so that only one is in memory.
+            if (limits::ENTRY_BYTES_MAX < bytes || !pieces.is_empty()) && !done.is_empty() {
                 let overflow = [command].into_iter().chain(commands).collect();
                 return EntryWithScriptsResolved {
+                    pieces,
                     entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
                     script_replies,
                     overflow,
                 };
             }
+            pieces = its_pieces;
             done.push(instead.unwrap_or(command));
             script_replies.push(reply);
         }
         EntryWithScriptsResolved {
+            pieces,
             entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
             script_replies,
             overflow: Vec::new(),
@@ -124,14 +134,26 @@ impl ShardStateMachine {
         batch: &WriteRequest,
         options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (LogCommand, LogCommandResult) {
+    ) -> (WriteRequest, LogCommandResult) {
         let instead = |calls: Vec<RedisCall>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
-            let BatchExecutionContext { release, visits_max, seed, .. } = *options;
-            let options = BatchExecutionContext { release, output_bytes_max, visits_max, seed, ..Default::default() };
-            LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
+            let BatchExecutionContext { release, visits_max, value_bytes_max, seed, .. } = *options;
+            let options = BatchExecutionContext {
+                release,
+                output_bytes_max,
+                visits_max,
+                value_bytes_max,
+                seed,
+                ..Default::default()
+            };
+            WriteRequest::batch(Vec::new(), calls, options)
         };
         self.keyspace.upgrade_release(options.release);
+        let staged = match batch.upload.as_deref().map(|(upload, _)| self.uploads.request(upload.id)) {
+            Some(None) => return (instead(Vec::new()), LogCommandResult::NoUpload),
+            staged => staged.flatten(),
+        };
+        let batch = staged.as_deref().unwrap_or(batch);
         if !self.owns_keys(batch.keys()) {
             return (instead(Vec::new()), LogCommandResult::WrongShard { epoch: self.epoch });
         }
@@ -187,4 +209,18 @@ impl ShardStateMachine {
             (_, None) => ScriptKeyScope::Nowhere,
         }
     }
+}
+
+/// Returns the writes of `batch` as they go into an entry. If they are too large for one, that is a commit of `pieces`.
+fn upload_if_large(writes: WriteRequest, batch: &WriteRequest, pieces: &mut Vec<WriteRequest>) -> WriteRequest {
+    if writes.encoded_len() <= limits::COMMAND_BYTES_MAX {
+        return writes;
+    }
+    let encoded = writes.to_bytes();
+    let slot = writes.slot().or_else(|| batch.slot()).expect("a script has a slot");
+    // Pieces that an earlier attempt has left are taken for these only if they are the same.
+    let upload = Upload { id: xxh3_64(&encoded), slot };
+    // They cannot be refused: the client's reply is already made.
+    pieces.extend(upload.pieces(encoded, u32::MAX));
+    upload.commit(&writes)
 }

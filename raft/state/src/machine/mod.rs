@@ -28,14 +28,15 @@ use std::sync::Arc;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch};
 
 use self::meta::ClusterMap;
+use self::uploads::StagedUploads;
 use crate::commands::paged::PagedReply;
 use crate::commands::{self, ReadResultsOrExpiry};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
-use crate::entry::reply::{LogCommandReply, LogCommandResult};
-use crate::entry::request::WriteRequest;
+use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
+use crate::entry::request::{Upload, UploadStep, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
@@ -47,6 +48,7 @@ mod cost;
 pub mod effects;
 pub mod meta;
 pub mod release;
+mod uploads;
 
 /// The contents of one shard: a pure function of its log.
 ///
@@ -60,6 +62,7 @@ pub struct ShardStateMachine {
     epoch: SlotMapEpoch,
     /// Outside the meta shard it has only namespaces.
     meta: Arc<ClusterMap>,
+    uploads: StagedUploads,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,6 +102,7 @@ impl ShardStateMachine {
     pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
         let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
+        self.uploads.remove_expired(self.now());
         let before = self.revision();
         let commands = entry.commands.iter();
         let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
@@ -235,10 +239,9 @@ impl ShardStateMachine {
         request.conditions_hold(&self.keyspace)
     }
 
-    /// Returns the earliest deadline of any stored key. It has passed if expired keys wait for
-    /// their removal.
+    /// Returns the earliest deadline of any stored key or upload. It has passed if some wait for their removal.
     pub fn next_deadline(&self) -> Option<LogTime> {
-        self.keyspace.next_deadline()
+        self.keyspace.next_deadline().into_iter().chain(self.uploads.next_deadline()).min()
     }
 
     pub fn has_expired_keys(&self) -> bool {
@@ -255,6 +258,9 @@ impl ShardStateMachine {
     }
 
     fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> LogCommandResult {
+        if let Some((upload, step)) = request.upload.as_deref() {
+            return self.apply_upload_step(*upload, step, changes);
+        }
         if let Some(options) = request.batch_options() {
             self.keyspace.upgrade_release(options.release);
         } else if self.keyspace.release() < ReleaseVersion::V0_3 && request.has_extended_key() {
@@ -267,6 +273,36 @@ impl ShardStateMachine {
         match commands::request::execute(request, &mut self.keyspace, changes) {
             Ok(result) => LogCommandResult::Write(result),
             Err(violation) => LogCommandResult::OverLimit(violation.into()),
+        }
+    }
+
+    fn apply_upload_step(
+        &mut self,
+        Upload { id, slot }: Upload,
+        step: &UploadStep,
+        changes: &mut AppliedKeyChanges,
+    ) -> LogCommandResult {
+        if !self.owns_slot(slot) {
+            return LogCommandResult::WrongShard { epoch: self.epoch };
+        }
+        let done = LogCommandResult::Write(WriteResult::executed([]));
+        match step {
+            UploadStep::Piece(piece) => {
+                if self.uploads.stage(id, piece, self.now()) {
+                    done
+                } else {
+                    LogCommandResult::NoUpload
+                }
+            }
+            UploadStep::Commit { .. } => {
+                let request = self.uploads.request(id);
+                self.uploads.remove(id);
+                request.map_or(LogCommandResult::NoUpload, |request| self.apply_write(&request, changes))
+            }
+            UploadStep::Discard => {
+                self.uploads.remove(id);
+                done
+            }
         }
     }
 

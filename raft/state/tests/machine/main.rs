@@ -14,6 +14,7 @@ mod ranges;
 mod released;
 mod scripts;
 mod transactions;
+mod uploads;
 
 /// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.
 fn test_seed() -> u64 {

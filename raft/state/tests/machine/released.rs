@@ -152,7 +152,7 @@ fn batch_and_snapshot_encodings_of_0_3_are_stable() {
         0000000000000000000000000000000000000000000000000000000100000000000000000000000000000000\
         0000000000000000000000000000000000000000000000000000000000000000000000000000000000000000\
         0000000000000000000000000000000000000000000000000300000000000000000001001d00000000000000\
-        000001a921e3700000000000000001";
+        000001a921e370000000000000000100000000";
     assert_eq!(hex(&state.snapshot_chunks().collect::<Vec<_>>().concat()), content);
 }
 
@@ -162,5 +162,6 @@ fn batch_and_snapshot_encodings_of_0_3_are_stable() {
 fn apply_limits_match_the_released_values() {
     let limits = [limits::KEY_BYTES_MAX, limits::VALUE_BYTES_MAX, limits::SCAN_PAGE_BYTES_MAX];
     assert_eq!(limits, [1 << 10, 1 << 20, 4 << 20]);
+    assert_eq!((limits::UPLOAD_IDLE_MS_MAX, limits::LARGE_VALUE_BYTES_MAX), (10_000, 256 << 20));
     assert_eq!((limits::SCAN_VISITS_MAX, limits::LEASE_MS_MAX), (8_192, 3_600_000));
 }

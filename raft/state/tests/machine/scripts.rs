@@ -503,6 +503,7 @@ fn format_reply(reply: &LogCommandReply, command: &LogCommand) -> String {
         LogCommandResult::Write(result) => format_result(result, &command.as_write_request().expect("a write").mode),
         LogCommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
         LogCommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
+        LogCommandResult::NoUpload => "no upload".into(),
         LogCommandResult::OverLimit(violation) => format!("refused: {violation}"),
         LogCommandResult::Meta { version, changed: true } => format!("changed, version={version}"),
         LogCommandResult::Meta { version, changed: false } => format!("void, version={version}"),

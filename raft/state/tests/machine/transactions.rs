@@ -41,6 +41,9 @@ pub(super) fn apply_batch(
     batch: WriteRequest,
 ) -> (Option<Vec<RedisReply>>, ApplyOutcome) {
     let effects = state.clone().expand_scripts_into_writes(batch_entry(state, batch), &mut steadfast_lua::run_script);
+    for piece in effects.pieces {
+        state.apply(&batch_entry(state, piece));
+    }
     let applied = state.apply(&effects.entry);
     let mut reply = applied.replies[0].clone();
     if let Some(of_script) = effects.script_replies[0].clone() {

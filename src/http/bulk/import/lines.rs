@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
-use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Revision, TtlMs, Value};
+use steadfast_codec::limits::{self, RequestLimits};
+use steadfast_codec::types::{Key, Revision, TtlMs, Value, ValueTooLong};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
@@ -41,6 +41,7 @@ pub(super) struct ImportLineReader {
     buffer: BytesMut,
     /// How much of the buffer is known to have no newline.
     searched_bytes: usize,
+    line_bytes_max: usize,
     ended: bool,
     windows: Arc<Semaphore>,
     permit: Option<OwnedSemaphorePermit>,
@@ -51,7 +52,21 @@ pub(super) struct ImportLineReader {
 impl ImportLineReader {
     pub(super) fn new(body: Body, windows: Arc<Semaphore>) -> Self {
         let buffer = BytesMut::new();
-        Self { body, buffer, searched_bytes: 0, ended: false, windows, permit: None, held_bytes: 0 }
+        Self {
+            body,
+            buffer,
+            searched_bytes: 0,
+            line_bytes_max: limits::IMPORT_LINE_BYTES_MAX,
+            ended: false,
+            windows,
+            permit: None,
+            held_bytes: 0,
+        }
+    }
+
+    /// Makes it take the lines of large values too.
+    pub(super) fn within(self, limits: RequestLimits) -> Self {
+        Self { line_bytes_max: limits.import_line_bytes_max(), ..self }
     }
 
     /// Lets other imports go first, now that all lines returned so far are written. The start of a
@@ -83,8 +98,8 @@ impl ImportLineReader {
                 return Ok(Some(line.freeze()));
             }
             self.searched_bytes = self.buffer.len();
-            if limits::IMPORT_LINE_BYTES_MAX < self.searched_bytes {
-                return Err(line_too_long_error());
+            if self.line_bytes_max < self.searched_bytes {
+                return Err(line_too_long_error(self.line_bytes_max));
             }
             if self.ended {
                 self.searched_bytes = 0;
@@ -106,10 +121,9 @@ impl ImportLineReader {
     }
 }
 
-fn line_too_long_error() -> Box<Problem> {
-    let max = limits::IMPORT_LINE_BYTES_MAX;
+fn line_too_long_error(max: usize) -> Box<Problem> {
     let detail = format!("it has more than {max} bytes, too many for any key and value");
-    ErrorCode::TooLarge.with_title("A line is too long", detail, "send one key per line")
+    ErrorCode::TooLarge.with_title("A line is too long", detail, "send one key per line, or raise request_bytes_max")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +136,27 @@ pub(super) enum ImportLine {
     Cursor,
     End(End),
     Blank,
+}
+
+impl ImportLine {
+    /// Fails if a value or an item is too large for `node`.
+    pub(super) fn check_size(&self, node: &Node, limits: RequestLimits) -> Result<(), Box<Problem>> {
+        let checked = match self {
+            Self::Put(ImportRecord { content: ImportContent::Value(value), .. }) => {
+                check_word(value.as_bytes(), limits)
+            }
+            Self::Put(ImportRecord { key, content: ImportContent::Items(all), .. }) => {
+                all.iter().try_for_each(|items| items.check_size(key, limits))
+            }
+            Self::MoreItems(key, items) => items.check_size(key, limits),
+            Self::Manifest(_) | Self::Cursor | Self::End(_) | Self::Blank => Ok(()),
+        };
+        checked.map_err(|why| ErrorCode::TooLarge.with_detail(why + node.request_limits_hint()))
+    }
+}
+
+fn check_word(word: &[u8], RequestLimits { value_bytes_max: bytes_max, .. }: RequestLimits) -> Result<(), String> {
+    if bytes_max < word.len() { Err(ValueTooLong { bytes: word.len(), bytes_max }.to_string()) } else { Ok(()) }
 }
 
 /// A key to store.
@@ -237,9 +272,8 @@ pub(super) fn bad_line_error(detail: String) -> Box<Problem> {
 /// Limits on one command, in arguments and bytes.
 const COMMAND_ARGS_MAX: usize = 4_096;
 const COMMAND_BYTES_MAX: usize = 512 << 10;
-/// Maximum size of an item, such as a field with its value: it must fit in one entry with the key's
-/// delete and expire commands.
-const ITEM_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX - (16 << 10);
+/// Bytes of a request besides its key and an item, such as a field with its value.
+const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ImportItems {
@@ -255,18 +289,12 @@ impl ImportItems {
         let collects = |kind: &ValueType| *kind != ValueType::String;
         let kind = ValueType::from_name(kind).filter(collects);
         let kind = kind.ok_or("its type must be hash, list, set, stream, zset or MBbloom--")?;
-        if args.iter().any(|word| limits::VALUE_BYTES_MAX < word.len()) {
-            return Err(format!("an item is longer than {} bytes", limits::VALUE_BYTES_MAX));
-        }
         if !args.iter().all(|word| kind.accepts_item(word)) {
             return Err(format!("an item is not part of an exported {}", kind.name()));
         }
         let items = Self { kind, args, deadlines_ms: ends.unwrap_or_default() };
         if items.len() == 0 || !items.args.len().is_multiple_of(items.args_per_item()) {
             return Err("its items are empty or incomplete".to_owned());
-        }
-        if (0..items.len()).any(|index| ITEM_BYTES_MAX < items.item_bytes(index)) {
-            return Err(format!("an item has more than {ITEM_BYTES_MAX} bytes in all"));
         }
         if kind == ValueType::SortedSet
             && let Some(score) = items.args.iter().skip(1).step_by(2).find(|it| parse_float(it).is_err())
@@ -277,6 +305,16 @@ impl ImportItems {
             return Err("fields_expire_at_ms must have one number per hash field".to_owned());
         }
         Ok(items)
+    }
+
+    fn check_size(&self, key: &Key, limits: RequestLimits) -> Result<(), String> {
+        self.args.iter().try_for_each(|word| check_word(word, limits))?;
+        // The key is also in a condition, and in the commands that delete it and set its TTL.
+        let bytes_max = limits.request_bytes_max - 4 * key.as_bytes().len() - REQUEST_OVERHEAD_BYTES;
+        if (0..self.len()).any(|index| bytes_max < self.item_bytes(index)) {
+            return Err(format!("an item has more than the {bytes_max} bytes that request_bytes_max leaves it"));
+        }
+        Ok(())
     }
 
     fn args_per_item(&self) -> usize {

@@ -125,7 +125,9 @@ pub(super) async fn run_import(
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let mut import = ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None };
-    match Box::pin(import.run(ImportLineReader::new(body, windows), draining)).await {
+    match Box::pin(import.run(ImportLineReader::new(body, windows).within(node.tuning().request_limits), draining))
+        .await
+    {
         Ok(()) => {
             let result = import.last.as_ref().and_then(|last| last.result);
             import.done.passed_over = result.is_some_and(|result| result != ImportLineOutcome::Stored);
@@ -206,7 +208,9 @@ impl ImportJob<'_> {
             };
             let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
-            let taken = self.validate_line_into_action(lines::parse_line(&text)?)?;
+            let line = lines::parse_line(&text)?;
+            line.check_size(self.node, self.node.request_limits_for(text.len(), deadline).await)?;
+            let taken = self.validate_line_into_action(line)?;
             self.lines_read += 1;
             match taken {
                 ImportAction::Put(put) => {

@@ -11,15 +11,16 @@ use steadfast_rdb::{
     malformed_collection_error,
 };
 
+use super::VALUE_BYTES_MAX;
 use super::key::RedisValue;
+use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::command::Word;
-use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Memory limit for one collection, and the overhead counted per element.
 pub(super) const COLLECTION_BYTES_MAX: u64 = 2 << 30;
 const ELEMENT_OVERHEAD_BYTES: u64 = 64;
-/// Maximum bytes of a field and its value together, so that their line fits even if every byte is escaped.
+/// Maximum bytes of a field and its value together, so that their line fits.
 const PAIR_BYTES_MAX: usize = VALUE_BYTES_MAX + (64 << 10);
 /// A line takes no more items once it counts for this much.
 const LINE_BYTES_MAX: u64 = 256 << 10;

@@ -14,7 +14,7 @@ use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use steadfast_rdb::TruncatedBytesWithFullLength;
 
-use crate::api::VALUE_BYTES_MAX;
+use super::VALUE_BYTES_MAX;
 use crate::command::error::CliError;
 
 /// How much of a string is read: all of it, if a cluster takes it.

@@ -2,8 +2,10 @@
 
 use steadfast_rdb::TruncatedBytesWithFullLength;
 
+use super::VALUE_BYTES_MAX;
+use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
-use crate::api::{DATABASES, LONG_KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::output::skipped::SkippedImportKeys;
 
 #[derive(Debug)]

@@ -8,15 +8,16 @@ use steadfast_rdb::{
     RdbStringOrValueEncoding, malformed_collection_error,
 };
 
+use super::VALUE_BYTES_MAX;
 use super::collection::RdbCollectionConverter;
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::SourceLibraries;
-use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::slot;
 use crate::output::skipped::SkippedImportKeys;
 
-const LIMITS: RdbStringLimits = RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: 16 << 20 };
+const LIMITS: RdbStringLimits =
+    RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX + (15 << 20) };
 
 /// The keys in a file that Redis saved.
 pub(crate) struct RdbImportSource {

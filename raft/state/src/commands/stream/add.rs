@@ -2,7 +2,6 @@
 
 use std::ops::{Bound, Range, RangeBounds};
 
-use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
 
 use super::delete::ReferencePolicy;
@@ -305,9 +304,9 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
     while 0 < args.remaining() {
         fields.push(args.next_bytes()?.clone());
     }
-    if !entry_fits_value_size_limit(&fields) {
-        let most = limits::VALUE_BYTES_MAX;
-        return Err(Failure::limit_exceeded(format!("an entry has at most {most} bytes")));
+    let most = args.value_bytes_max();
+    if !entry_fits_value_size_limit(&fields, most) {
+        return Err(Failure::limit_exceeded(format!("an entry has at most {most} bytes (value_bytes_max)")));
     }
     Ok(Box::new(move |edit| {
         if !makes && edit.get_typed::<Stream>(&key)?.is_none() {

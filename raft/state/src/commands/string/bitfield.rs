@@ -129,7 +129,7 @@ impl BitfieldSpec {
             text => (text, 1),
         };
         let offset = parse_integer(text).and_then(|offset| usize::try_from(offset).ok());
-        let offset = check_offset(offset.and_then(|offset| offset.checked_mul(unit)))?;
+        let offset = check_offset(offset.and_then(|offset| offset.checked_mul(unit)), args.value_bytes_max())?;
         Ok(Self { signed, bits, offset })
     }
 

@@ -77,6 +77,7 @@ pub(crate) const BITCOUNT: CommandSpec = CommandSpec {
         };
         Ok(Box::new(move |view| {
             let value = string_bytes(view, &key)?.unwrap_or_default();
+            charge_scan(view, value)?;
             let bits = match part {
                 None => 0..8 * value.len(),
                 Some((start, end, _)) if end < start && start < 0 => 0..0,
@@ -109,6 +110,7 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
             let Some(value) = string_bytes(view, &key)? else {
                 return Ok(RedisReply::Integer(if wanted { -1 } else { 0 }));
             };
+            charge_scan(view, value)?;
             let mut bits = bit_range(start, end.unwrap_or(-1), unit, value.len());
             // Without an end in the range, the value counts as padded with zeros.
             let behind = !wanted && end.is_none() && !bits.is_empty();
@@ -181,17 +183,19 @@ fn bitwise_operator(name: &str) -> Option<BitwiseOperator> {
 }
 
 fn parse_bit_offset(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
-    check_offset(args.next_integer().ok().and_then(|offset| usize::try_from(offset).ok()))
+    check_offset(args.next_integer().ok().and_then(|offset| usize::try_from(offset).ok()), args.value_bytes_max())
 }
 
 /// Checks the offset of a bit. `None`: it is no number.
-pub(super) fn check_offset(offset: Option<usize>) -> Result<usize, Failure> {
+pub(super) fn check_offset(offset: Option<usize>, value_bytes_max: usize) -> Result<usize, Failure> {
     let in_redis = offset.filter(|offset| u32::try_from(*offset).is_ok());
     let offset = in_redis.ok_or("bit offset is not an integer or out of range")?;
-    if offset / 8 < limits::VALUE_BYTES_MAX {
+    if offset / 8 < value_bytes_max {
         Ok(offset)
     } else {
-        Err(Failure::limit_exceeded("bit offset is not an integer or out of range: a string has at most 1 MiB"))
+        Err(Failure::limit_exceeded(format!(
+            "bit offset is not an integer or out of range: value_bytes_max is {value_bytes_max}"
+        )))
     }
 }
 
@@ -214,6 +218,12 @@ fn parse_range_unit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
 
 fn string_bytes<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<&'a [u8]>, Failure> {
     Ok(view.get_string(key)?.map(StoredString::value_bytes))
+}
+
+/// Charges the scan of a string beyond what [`CommandCost::BIT_SCAN`] covers, so that a long one runs in the background.
+fn charge_scan(view: &KeyspaceReadView<'_>, value: &[u8]) -> Result<(), Failure> {
+    const BYTES_PER_VISIT: usize = 256;
+    view.visit_budget().charge(value.len().saturating_sub(limits::VALUE_BYTES_MAX) / BYTES_PER_VISIT)
 }
 
 fn bit_range(start: i64, end: i64, unit: usize, len: usize) -> Range<usize> {

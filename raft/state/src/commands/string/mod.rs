@@ -15,16 +15,19 @@ pub mod increx;
 pub mod lcs;
 pub mod set;
 
-use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Value};
+use steadfast_codec::types::{Key, ReleaseVersion, Value};
 
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::limit;
 
+fn too_long_error(edit: &KeyspaceWriteView<'_>) -> Failure {
+    if edit.release() < ReleaseVersion::V0_3 { limit::STRING_TOO_LONG_V0_2 } else { limit::STRING_TOO_LONG }
+}
+
 fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
-    let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING_TOO_LONG)?;
+    let value = Value::within(bytes.into(), edit.value_bytes_max()).map_err(|_too_long| too_long_error(edit))?;
     let deadline = edit.get(key).and_then(StoredKeyValue::deadline);
     edit.put_and_report_if_existed(key, &value, deadline);
     Ok(())
@@ -32,8 +35,8 @@ fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>)
 
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
 fn read_string_zero_padded(edit: &KeyspaceWriteView<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
-    if limits::VALUE_BYTES_MAX < len {
-        return Err(limit::STRING_TOO_LONG);
+    if edit.value_bytes_max() < len {
+        return Err(too_long_error(edit));
     }
     let mut bytes = edit.get_string(key)?.map(|it| it.value_bytes().to_vec()).unwrap_or_default();
     if bytes.len() < len {

@@ -4,9 +4,12 @@
 //!   single       1 put | 2 delete | 5 increment, then: 0, or predicate | the command's fields
 //!   transaction  6 | found bytes max u32 | conditions u16 | (predicate | key) ... | twice: commands u16 | command ...
 //!   batch        7 | watched u16 | (key | revision u64) ... | output bytes max u32 | visits max u32 | seed u64
-//!                calls u16 | call ...
+//!                calls u16, or 65,535 and u32 | call ...
 //!                since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | count u16 | since u64 ...
+//!                if bit 13 is set: | value bytes max u32
 //!                if bit 15 is set, never in the log: | rights
+//!   upload       8 | id u64 | slot u16 | step | 1, 6, or a batch without calls: the mode. Since 0.3
+//!   step         1 piece: offset u32 | total u32 | staged max u32 | bytes; 2 commit: has scripts u8; 3 discard
 //! ```
 //!
 //! A field that a later release adds to requests, such as a session, goes under a new tag in front of one of
@@ -14,13 +17,14 @@
 
 use steadfast_codec::types::{ReleaseVersion, Revision, Slot};
 use steadfast_codec::{
-    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, layout, limits,
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, LongListCodec,
+    layout, limits,
 };
 
-use crate::entry::call::CALLS;
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use crate::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
+    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, Upload, UploadPiece, UploadStep,
+    WriteRequest,
 };
 
 const PUT: u8 = 1;
@@ -28,11 +32,14 @@ const DELETE: u8 = 2;
 const INCREMENT: u8 = 5;
 const TRANSACTION: u8 = 6;
 const BATCH: u8 = 7;
+const UPLOAD: u8 = 8;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
 /// Set there if it names its release.
 const HAS_RELEASE: usize = 1 << 14;
+/// Set there if it has a limit on values.
+const HAS_VALUE_LIMIT: usize = 1 << 13;
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -49,9 +56,20 @@ layout!(enum KeyCommand, "step" {
 } except Call);
 layout!(struct IncrementCommand { key, by, initial, min, max, ttl_policy });
 layout!(enum IncrementTtlPolicy, "life" { 0 => Keep, 1 => OnCreate(ttl), 2 => Renew(ttl) });
+layout!(struct Upload { id, slot });
+layout!(struct UploadPiece { offset, total_bytes, staged_bytes_max, bytes });
+layout!(enum UploadStep, "upload step" { 1 => Piece(piece), 2 => Commit { has_scripts }, 3 => Discard });
 
 impl Encode for WriteRequest {
     fn put(&self, out: &mut impl ByteSink) {
+        if let Some(upload) = &self.upload {
+            (UPLOAD, upload).put(out);
+            return match &self.mode {
+                SingleTxnOrBatchMode::Single => PUT.put(out),
+                SingleTxnOrBatchMode::Transaction { .. } => TRANSACTION.put(out),
+                SingleTxnOrBatchMode::Batch(options) => encode_batch(self, options, out),
+            };
+        }
         out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
         match &self.mode {
             SingleTxnOrBatchMode::Single => encode_single(self, out),
@@ -76,13 +94,28 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         PUT | DELETE | INCREMENT => decode_single(tag, input),
         TRANSACTION => decode_transaction(input),
         BATCH => decode_batch(input),
+        UPLOAD => decode_upload(input),
         tag => Err(DecodeError::UnknownTag { what: "command", tag }),
     }
 }
 
+fn decode_upload(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
+    let (upload, step): (Upload, UploadStep) = input.read()?;
+    let mode = match input.read()? {
+        PUT => SingleTxnOrBatchMode::Single,
+        TRANSACTION => SingleTxnOrBatchMode::EMPTY_TRANSACTION,
+        BATCH => match decode_batch(input)? {
+            batch if batch.conditions.is_empty() && batch.commands.is_empty() => batch.mode,
+            _ => return Err(DecodeError::OutOfBounds { what: "step of an upload" }),
+        },
+        tag => return Err(DecodeError::UnknownTag { what: "mode", tag }),
+    };
+    Ok(upload.request(step, mode))
+}
+
 /// Whether the form of its mode can hold all of a request.
 fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
-    let WriteRequest { conditions, commands, mode } = request;
+    let WriteRequest { conditions, commands, mode, .. } = request;
     match (mode, &commands[..], &conditions[..]) {
         (SingleTxnOrBatchMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
         (SingleTxnOrBatchMode::Single, [_], []) => true,
@@ -168,14 +201,15 @@ fn watched_revisions(condition: &Condition) -> Option<(Revision, Option<Revision
 fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &mut impl ByteSink) {
     let has_rights = if options.script_rights.is_some() { HAS_RIGHTS } else { 0 };
     let has_release = if ReleaseVersion::V0_3 <= options.release { HAS_RELEASE } else { 0 };
+    let has_value_limit = if options.value_bytes_max == 0 { 0 } else { HAS_VALUE_LIMIT };
     let watches = || request.conditions.iter().filter_map(watched_revisions);
     BATCH.put(out);
-    out.put_len16(request.conditions.len() | has_rights | has_release);
+    out.put_len16(request.conditions.len() | has_rights | has_release | has_value_limit);
     for (condition, (revision, _)) in request.conditions.iter().zip(watches()) {
         (&condition.key, revision).put(out);
     }
     (options.output_bytes_max, options.visits_max, options.seed).put(out);
-    out.put_len16(request.commands.len());
+    LongListCodec.put_len(request.commands.len(), out);
     request.calls().for_each(|call| call.put(out));
     if has_release != 0 {
         let since = || watches().filter_map(|(_, since)| since);
@@ -183,15 +217,18 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
         out.put_len16(since().count());
         since().for_each(|since| since.put(out));
     }
+    if has_value_limit != 0 {
+        options.value_bytes_max.put(out);
+    }
     options.script_rights.iter().for_each(|rights| rights.put(out));
 }
 
 fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     let count = usize::from(input.read::<u16>()?);
-    let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
+    let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE | HAS_VALUE_LIMIT))?;
     let (output_bytes_max, visits_max, seed) = input.read()?;
     let mut options = BatchExecutionContext { output_bytes_max, visits_max, seed, ..Default::default() };
-    let calls = CALLS.decode_len(input)?;
+    let calls = LongListCodec.decode_len(input)?;
     let commands = (0..calls).map(|_| input.read().map(KeyCommand::Call));
     let commands = commands.collect::<Result<_, _>>()?;
     let mut since = Vec::<Revision>::new();
@@ -201,10 +238,21 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
             return Err(DecodeError::OutOfBounds { what: "release of a batch" });
         }
     }
+    if count & HAS_VALUE_LIMIT != 0 {
+        options.value_bytes_max = input.read()?;
+        if options.value_bytes_max == 0 {
+            return Err(DecodeError::OutOfBounds { what: "limit of a batch" });
+        }
+    }
     options.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
     let conditions = watched.into_iter().enumerate().map(|(index, (key, revision))| Condition {
         key,
         predicate: Predicate::Unchanged { revision, since: since.get(index).copied() },
     });
-    Ok(WriteRequest { conditions: conditions.collect(), commands, mode: SingleTxnOrBatchMode::Batch(options) })
+    Ok(WriteRequest {
+        conditions: conditions.collect(),
+        commands,
+        mode: SingleTxnOrBatchMode::Batch(options),
+        upload: None,
+    })
 }

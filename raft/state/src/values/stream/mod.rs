@@ -30,7 +30,6 @@ pub mod producers;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::{Buf, BufMut, Bytes};
-use steadfast_codec::limits;
 
 use super::map::{length_prefixed_range, put_length_prefixed};
 use super::sequence::{ItemSequence, SequenceItemRef};
@@ -220,8 +219,8 @@ impl Stream {
 }
 
 /// Whether an entry with these fields and values is within the size limit.
-pub(crate) fn entry_fits_value_size_limit(fields: &[Bytes]) -> bool {
-    1 + ID_BYTES + fields.iter().map(|it| 4 + it.len()).sum::<usize>() <= limits::VALUE_BYTES_MAX
+pub(crate) fn entry_fits_value_size_limit(fields: &[Bytes], value_bytes_max: usize) -> bool {
+    1 + ID_BYTES + fields.iter().map(|it| 4 + it.len()).sum::<usize>() <= value_bytes_max
 }
 
 fn encode_entry(id: StreamEntryId, fields: &[Bytes]) -> Vec<u8> {

@@ -79,6 +79,7 @@ pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBat
         LogCommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
         LogCommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
         LogCommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
+        LogCommandResult::NoUpload => unreachable!("no release before 0.3 has uploads"),
         LogCommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
         LogCommandResult::Write(result) => match (mode, result.results()) {
             (SingleTxnOrBatchMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {

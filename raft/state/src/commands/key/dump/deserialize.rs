@@ -3,7 +3,7 @@
 //! This runs in apply, so replicas of all releases must accept the same payloads, and make the same of them.
 
 use bytes::Bytes;
-use steadfast_codec::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use steadfast_codec::limits::KEY_BYTES_MAX;
 use steadfast_codec::types::{LogTime, Value};
 use steadfast_rdb::types::*;
 use steadfast_rdb::{
@@ -27,9 +27,6 @@ const RDB_VERSION_MAX_V0_2: u16 = 12;
 const RDB_VERSION_MAX: u16 = 14;
 /// Valkey 9's.
 const VALKEY_RDB_VERSION: u16 = 80;
-/// A snapshot with a longer item could not be loaded.
-const LIMITS: RdbStringLimits =
-    RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
 
 /// Whether release 0.2 refuses a payload for its version.
 pub(super) fn needs_v0_3(bytes: &[u8]) -> bool {
@@ -38,22 +35,28 @@ pub(super) fn needs_v0_3(bytes: &[u8]) -> bool {
     version.is_some_and(|version| RDB_VERSION_MAX_V0_2 < version)
 }
 
-pub(super) fn decode_dump_payload(bytes: &[u8]) -> Result<KeyContent, Failure> {
+pub(super) fn decode_dump_payload(bytes: &[u8], value_bytes_max: usize) -> Result<KeyContent, Failure> {
+    let limits = RdbStringLimits { string_bytes_max: value_bytes_max, compact_bytes_max: value_bytes_max };
     let payload = DumpPayload::parse(bytes).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     if RDB_VERSION_MAX < payload.version && payload.version != VALKEY_RDB_VERSION || !payload.is_intact {
         return Err("DUMP payload version or checksum are wrong".into());
     }
-    let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
+    let (rdb_type, mut decoder) = payload.type_and_decoder(limits).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     let content = if rdb_type == RDB_TYPE_STRING {
         let string = decoder.read_string().ok().filter(|string| string.is_whole());
         string.and_then(|it| Value::try_from(Bytes::from(it.head)).ok()).map(KeyContent::Value)
     } else {
-        read_collection(rdb_type, payload.version, &mut decoder).map(KeyContent::Collection)
+        read_collection(rdb_type, payload.version, &mut decoder, value_bytes_max).map(KeyContent::Collection)
     };
     content.filter(|_| decoder.is_empty()).ok_or(limit::BAD_RESTORE_PAYLOAD)
 }
 
-fn read_collection(rdb_type: u8, version: u16, decoder: &mut RdbDecoder<&[u8]>) -> Option<Collection> {
+fn read_collection(
+    rdb_type: u8,
+    version: u16,
+    decoder: &mut RdbDecoder<&[u8]>,
+    value_bytes_max: usize,
+) -> Option<Collection> {
     // Listed here, so that a type which the decoder learns does not change what is applied.
     let encoding = match rdb_type {
         RDB_TYPE_HASH_2.. if version == VALKEY_RDB_VERSION => RdbCollectionEncoding::new(rdb_type, true)?,
@@ -78,7 +81,7 @@ fn read_collection(rdb_type: u8, version: u16, decoder: &mut RdbDecoder<&[u8]>) 
         CollectionKind::Hash => Collection::Hash(Default::default()),
         CollectionKind::Stream => {
             // It exists even without entries.
-            let mut builder = RestoredStreamBuilder::default();
+            let mut builder = RestoredStreamBuilder { value_bytes_max, ..RestoredStreamBuilder::default() };
             encoding.read(decoder, |item| builder.add(item).ok_or_else(malformed_collection_error)).ok()?;
             return Some(builder.stream.into());
         }
@@ -115,6 +118,7 @@ fn add_item(collection: &mut Collection, item: RdbCollectionItem) -> bool {
 #[derive(Default)]
 struct RestoredStreamBuilder {
     stream: Stream,
+    value_bytes_max: usize,
     /// The last group, its pending entries in the order of their ids, and its last consumer.
     group: Option<ConsumerGroup>,
     pending: Vec<RdbPendingEntry>,
@@ -129,7 +133,8 @@ impl RestoredStreamBuilder {
         match item {
             RdbCollectionItem::StreamEntry { id, fields } => {
                 let fields: Vec<_> = fields.into_iter().map(Bytes::from).collect();
-                (stream.metadata().last_id < id_of(id) && entry_fits_value_size_limit(&fields)).then_some(())?;
+                (stream.metadata().last_id < id_of(id) && entry_fits_value_size_limit(&fields, self.value_bytes_max))
+                    .then_some(())?;
                 stream.append_entry(id_of(id), &fields);
             }
             RdbCollectionItem::Counters(counters) => {

@@ -67,7 +67,7 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
         if moment.ms() < 0 {
             return Err("Invalid TTL value, must be >= 0".into());
         }
-        let content = decode_dump_payload(&serialized)?;
+        let content = decode_dump_payload(&serialized, args.value_bytes_max())?;
         if needs_v0_3(&serialized) {
             args.raise_required_release(ReleaseVersion::V0_3);
         }

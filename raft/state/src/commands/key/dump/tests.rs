@@ -268,3 +268,7 @@ fn restore_computes_entries_read_for_redis_6_consumer_groups() {
     };
     assert_eq!(stream.group(b"g").unwrap().entries_read, Some(0));
 }
+
+fn decode_dump_payload(bytes: &[u8]) -> Result<KeyContent, Failure> {
+    deserialize::decode_dump_payload(bytes, limits::VALUE_BYTES_MAX)
+}

@@ -1,0 +1,93 @@
+//! A [relay](super::relay) frame with a large message goes to a node in parts, one at a time, so that entries and
+//! heartbeats pass between them. Only once all nodes run 0.3 can a message be that large.
+//!
+//! ```text
+//!   part   2 | frame bytes u32 | offset u32 | bytes      the last one's answer is that of the frame
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
+
+use crate::transport::frame::PeerRequestKind;
+use crate::transport::peer::PeerHandle;
+
+/// In the place of a frame's version.
+const PART: u8 = 2;
+/// Largest frame that is sent whole: more than any of release 0.2.
+const WHOLE_BYTES_MAX: usize = 2 * limits::ENTRY_BYTES_MAX;
+
+/// Sends a frame, and returns its answer. `None`: it is lost.
+pub(super) async fn send_frame(peer: PeerHandle, frame: Bytes) -> Option<Bytes> {
+    let send = async |body| peer.request(PeerRequestKind::Publish, GroupId::default(), body).ok()?.await.ok();
+    if frame.len() <= WHOLE_BYTES_MAX {
+        return send(frame).await;
+    }
+    let mut answer = None;
+    for (index, bytes) in frame.chunks(limits::PIECE_BYTES).enumerate() {
+        let mut part = BytesMut::new();
+        PART.put(&mut part);
+        part.put_len32(frame.len());
+        part.put_len32(index * limits::PIECE_BYTES);
+        part.put_raw(bytes);
+        answer = Some(send(part.freeze()).await?);
+    }
+    answer
+}
+
+/// The start of a frame from each node that is sending one in parts.
+#[derive(Debug, Default)]
+pub(super) struct PartialFrames(Mutex<BTreeMap<NodeId, BytesMut>>);
+
+impl PartialFrames {
+    /// Takes a frame or a part, and returns the frame once it is whole.
+    pub(super) fn receive(&self, from: NodeId, mut body: Bytes) -> Result<Option<Bytes>, DecodeError> {
+        let mut frames = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Unless this continues it, its sender has given it up.
+        let begun = frames.remove(&from);
+        if body.first() != Some(&PART) {
+            return Ok(Some(body));
+        }
+        body.skip(1)?;
+        let total = body.read_len32(limits::LARGE_REQUEST_BYTES_MAX + WHOLE_BYTES_MAX, "frame")?;
+        let offset = body.read_len32(total, "offset of a part")?;
+        let mut frame = begun.filter(|_| 0 < offset).unwrap_or_default();
+        if frame.len() != offset || total < offset + body.len() {
+            return Err(DecodeError::OutOfBounds { what: "part of a frame" });
+        }
+        frame.reserve(total - offset);
+        frame.extend_from_slice(&body);
+        if frame.len() == total {
+            return Ok(Some(frame.freeze()));
+        }
+        frames.insert(from, frame);
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn parts_in_any_order_give_their_frame_or_nothing() {
+        let (mut random, frames) = (rand::rngs::StdRng::seed_from_u64(1), PartialFrames::default());
+        let mut whole = 0;
+        for _ in 0..2_000 {
+            let offset = random.random_range(0..5_u8);
+            let part = (PART, 3_u32, u32::from(offset), offset).to_bytes();
+            let part =
+                part.slice(..if random.random_bool(0.1) { random.random_range(1..part.len()) } else { part.len() });
+            if let Ok(Some(frame)) = frames.receive(NodeId(1), part) {
+                assert_eq!(frame, [0, 1, 2][..]);
+                whole += 1;
+            }
+        }
+        assert!(0 < whole);
+    }
+}

@@ -1,0 +1,76 @@
+//! Writes that are logged in pieces, on three nodes.
+
+use futures_util::future::join;
+use steadfast_state::entry::call::RedisReply;
+
+use super::heavy::run_command;
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+fn large_put(name: &'static str, bytes: usize) -> WriteRequest {
+    let key = Key::try_from(Bytes::from(name)).expect("the key is short");
+    let value = Value::try_from(Bytes::from(vec![7; bytes])).expect("the value is bounded");
+    WriteRequest::from(KeyCommand::Put { key, value, ttl: None })
+}
+
+async fn bootstrap_upgraded(hosts: &[SimHost]) -> (usize, usize) {
+    let roles = bootstrap_one_shard(hosts).await;
+    while hosts.iter().any(|host| host.node.request_limits() == limits::RequestLimits::V0_2) {
+        sleep(Duration::from_millis(10)).await;
+    }
+    roles
+}
+
+fn has_uploads(host: &SimHost) -> bool {
+    host.node.inner.replicas.get(SHARD).expect("it has a replica").read_applied_state().state.next_deadline().is_some()
+}
+
+#[test]
+fn small_writes_pass_a_large_one_that_outlives_its_leader() {
+    with_hosts(3, |mut hosts, _fabric| async move {
+        let (leader, follower) = bootstrap_upgraded(&hosts).await;
+        let (node, deadline) = (hosts[follower].node.clone(), Instant::now() + PATIENCE);
+        let meanwhile = async {
+            while !has_uploads(&hosts[leader]) {
+                hosts[leader].put(0).await.expect("it serves");
+            }
+            hosts[leader].put(1).await.expect("it serves");
+            assert_eq!(get_value(&hosts[leader], "large").await, None, "a part is visible");
+            hosts.remove(leader).crash().await;
+        };
+        let (written, ()) = join(node.write(large_put("large", 5 * MIB), deadline), meanwhile).await;
+        written.expect("the next leader takes the rest");
+        for host in &hosts {
+            assert_eq!(run_command(host, "STRLEN large").await, RedisReply::Integer(5 << 20));
+        }
+    });
+}
+
+#[test]
+fn a_large_write_that_is_refused_leaves_nothing_staged() {
+    with_hosts(0, |mut hosts, fabric| async move {
+        for host in 0..3 {
+            let options = SimHostOptions { memory_bytes_max: Some(1 << 20), ..SimHostOptions::default() };
+            hosts.push(start_fresh_host(&fabric, host, options).await);
+        }
+        let (leader, follower) = bootstrap_upgraded(&hosts).await;
+        let write =
+            async |bytes| hosts[follower].node.write(large_put("large", bytes), Instant::now() + PATIENCE).await;
+        let refused = write(3 * MIB).await;
+        assert!(matches!(refused, Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. }))), "{refused:?}");
+        assert!(!has_uploads(&hosts[leader]));
+        let refused = write(32 * MIB + 1).await.expect_err("it is too long").to_string();
+        assert!(refused.contains("value_bytes_max is 33554432"), "{refused}");
+    });
+}
+
+#[test]
+fn a_read_that_exceeds_a_frame_is_served_by_a_follower() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let (leader, follower) = bootstrap_upgraded(&hosts).await;
+        run_command(&hosts[leader], "SADD set member").await;
+        let read = format!("SISMEMBER set {}", "m".repeat(limits::FRAME_BYTES_MAX));
+        assert_eq!(run_command(&hosts[follower], &read).await, RedisReply::Integer(0));
+    });
+}

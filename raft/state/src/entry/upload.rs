@@ -1,0 +1,45 @@
+//! A request that is too large for an entry is *uploaded*: logged in pieces, then committed by one small command.
+//!
+//! ```text
+//!   piece | small writes | piece | small writes | piece | commit      only the commit changes keys
+//! ```
+//!
+//! Each step is a [`WriteRequest`] without commands, so it is routed, forwarded and resent like any other write.
+//! [`crate::machine`] stages the pieces. Only if every replica runs 0.3 or later.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use steadfast_codec::limits;
+
+use super::request::{SingleTxnOrBatchMode, Upload, UploadPiece, UploadStep, WriteRequest};
+
+impl Upload {
+    /// Returns the requests that stage an encoded request, in order.
+    pub fn pieces(self, encoded: Bytes, staged_bytes_max: u32) -> impl Iterator<Item = WriteRequest> {
+        let narrow = |bytes| u32::try_from(bytes).expect("a request is bounded");
+        (0..encoded.len()).step_by(limits::PIECE_BYTES).map(move |offset| {
+            let bytes = encoded.slice(offset..encoded.len().min(offset + limits::PIECE_BYTES));
+            let piece =
+                UploadPiece { offset: narrow(offset), total_bytes: narrow(encoded.len()), staged_bytes_max, bytes };
+            self.request(UploadStep::Piece(piece), SingleTxnOrBatchMode::Single)
+        })
+    }
+
+    /// Returns the commit of `request`. It has the same mode, which decides how its result is forwarded, and the
+    /// options that a leader needs for scripts.
+    pub fn commit(self, request: &WriteRequest) -> WriteRequest {
+        let mode = match &request.mode {
+            SingleTxnOrBatchMode::Transaction { .. } => SingleTxnOrBatchMode::EMPTY_TRANSACTION,
+            SingleTxnOrBatchMode::Single | SingleTxnOrBatchMode::Batch(_) => request.mode.clone(),
+        };
+        self.request(UploadStep::Commit { has_scripts: request.has_scripts() }, mode)
+    }
+
+    pub fn discard(self) -> WriteRequest {
+        self.request(UploadStep::Discard, SingleTxnOrBatchMode::Single)
+    }
+
+    pub(super) fn request(self, step: UploadStep, mode: SingleTxnOrBatchMode) -> WriteRequest {
+        WriteRequest { conditions: Vec::new(), commands: SmallVec::new(), mode, upload: Some(Box::new((self, step))) }
+    }
+}

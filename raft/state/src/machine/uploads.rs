@@ -1,0 +1,117 @@
+//! The [uploads](crate::entry::upload) that a shard has staged.
+//!
+//! # Invariants
+//!
+//! 1. A piece changes no key and no revision.
+//! 2. An upload holds a prefix of its request. It is committed whole, or not at all.
+//! 3. An upload whose sender is gone is dropped [`limits::UPLOAD_IDLE_MS_MAX`] after its last piece.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use steadfast_codec::types::LogTime;
+use steadfast_codec::{Decode, layout, limits};
+
+use crate::entry::LogCommand;
+use crate::entry::request::{UploadPiece, WriteRequest};
+
+/// A clone takes constant time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct StagedUploads(Arc<BTreeMap<u64, StagedUpload>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct StagedUpload {
+    total_bytes: u32,
+    deadline: LogTime,
+    /// Joined into one once all are there.
+    pieces: Vec<Bytes>,
+    /// What they decode to. Its values are slices of them.
+    request: Option<Arc<WriteRequest>>,
+}
+
+/// A piece as a snapshot holds it.
+#[derive(Debug)]
+pub(super) struct StagedPiece {
+    id: u64,
+    total_bytes: u32,
+    deadline: LogTime,
+    bytes: Bytes,
+}
+
+layout!(struct StagedPiece { id, total_bytes, deadline, bytes });
+
+impl StagedUpload {
+    fn received_bytes(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+}
+
+impl StagedUploads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Stages a piece. Returns whether the upload has it now: not if there is no room, or if earlier pieces are gone.
+    pub(super) fn stage(&mut self, id: u64, piece: &UploadPiece, now: LogTime) -> bool {
+        let UploadPiece { offset, total_bytes, staged_bytes_max, bytes } = piece;
+        let deadline = LogTime(now.0.saturating_add(limits::UPLOAD_IDLE_MS_MAX));
+        let received = self.0.get(&id).map_or(0, StagedUpload::received_bytes);
+        if (*offset as usize) < received {
+            Arc::make_mut(&mut self.0).entry(id).and_modify(|upload| upload.deadline = deadline);
+            return true;
+        }
+        let others: u64 = self.0.values().map(|upload| u64::from(upload.total_bytes)).sum();
+        let has_room = 0 < received || others + u64::from(*total_bytes) <= u64::from(*staged_bytes_max);
+        if !has_room || received < *offset as usize {
+            return false;
+        }
+        // A slice would pin the buffer that its entry came in.
+        self.append(StagedPiece { id, total_bytes: *total_bytes, deadline, bytes: Bytes::copy_from_slice(bytes) });
+        true
+    }
+
+    /// Adds the next piece. The last one joins and decodes them, which leaves less to do for the commit.
+    pub(super) fn append(&mut self, StagedPiece { id, total_bytes, deadline, bytes }: StagedPiece) {
+        let upload = Arc::make_mut(&mut self.0).entry(id).or_default();
+        (upload.total_bytes, upload.deadline) = (total_bytes, deadline);
+        upload.pieces.push(bytes);
+        if upload.received_bytes() == total_bytes as usize {
+            if 1 < upload.pieces.len() {
+                upload.pieces = vec![upload.pieces.concat().into()];
+            }
+            // What is no request cannot be committed, on any replica.
+            if let Ok(LogCommand::Write(request)) = LogCommand::from_bytes(upload.pieces[0].clone()) {
+                upload.request = Some(request.into());
+            }
+        }
+    }
+
+    /// Returns the request of an upload that is complete.
+    pub(super) fn request(&self, id: u64) -> Option<Arc<WriteRequest>> {
+        self.0.get(&id)?.request.clone()
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        Arc::make_mut(&mut self.0).remove(&id);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<LogTime> {
+        self.0.values().map(|upload| upload.deadline).min()
+    }
+
+    pub(super) fn remove_expired(&mut self, now: LogTime) {
+        if self.next_deadline().is_some_and(|deadline| deadline <= now) {
+            Arc::make_mut(&mut self.0).retain(|_, upload| now < upload.deadline);
+        }
+    }
+
+    /// Returns all pieces, in the order in which [`StagedUploads::append`] rebuilds the uploads.
+    pub(super) fn pieces(&self) -> Vec<StagedPiece> {
+        let all = self.0.iter().flat_map(|(&id, upload)| {
+            let StagedUpload { total_bytes, deadline, .. } = *upload;
+            upload.pieces.iter().map(move |bytes| StagedPiece { id, total_bytes, deadline, bytes: bytes.clone() })
+        });
+        all.collect()
+    }
+}
