@@ -161,7 +161,7 @@ fn main() -> ExitCode {
     }
     let ended = match args.command {
         TopLevelCommand::Client(client::CliCommand::Export(export)) if !export.data.is_empty() => {
-            return client::report_result(offline_export::export_offline(&export), &args.client);
+            return client::report_result(offline_export::export_offline(&export, args.client.db), &args.client);
         }
         TopLevelCommand::Client(command) => return command.run(&args.client),
         TopLevelCommand::Start(mut flags) => {

@@ -24,7 +24,7 @@ use crate::items;
 /// Bytes of lines that are written at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
-pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliCommandResult, CliError> {
+pub(crate) fn export_offline(export: &ExportCliArgs, db: Option<u8>) -> Result<CliCommandResult, CliError> {
     let scratch = SnapshotScratchDir::create()?;
     let open = |path: &PathBuf| OfflineDataDirectory::open(path, &scratch.0).map_err(map_start_error);
     let nodes = export.data.iter().map(open).collect::<Result<Vec<_>, _>>()?;
@@ -39,7 +39,7 @@ pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliCommandResult,
     }
     let mut done = OfflineExportSummary { file: export.file.clone(), ..OfflineExportSummary::default() };
     export.write_output(|out| {
-        write_export(export, &nodes, &mut done, &mut BufWriter::with_capacity(BUFFER_BYTES, out))
+        write_export(export, db, &nodes, &mut done, &mut BufWriter::with_capacity(BUFFER_BYTES, out))
     })?;
     Ok(CliCommandResult::OfflineExport(done))
 }
@@ -47,6 +47,7 @@ pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliCommandResult,
 /// Writes all lines, and records their sources in `done`.
 fn write_export(
     export: &ExportCliArgs,
+    db: Option<u8>,
     nodes: &[OfflineDataDirectory],
     done: &mut OfflineExportSummary,
     out: &mut impl Write,
@@ -59,6 +60,7 @@ fn write_export(
         at_ms: now_ms,
         staleness_ms: None,
         prefix64: Some(to_key64(export.prefix.as_encoded_bytes())).filter(|prefix| !prefix.is_empty()),
+        db,
     };
     write_line(out, &Line { export: Some(manifest), ..Line::default() })?;
     let mut found = most_advanced_replicas(nodes).map_err(io::Error::other)?;
@@ -75,7 +77,10 @@ fn write_export(
         let Some(read) = read else { continue };
         map.retain(|(other, _)| *other != shard);
         let state = &read.content.state;
-        let keys = write_shard_keys(state, export.prefix.as_encoded_bytes(), out)?;
+        let dbs = Database::all().filter(|it| db.is_none_or(|db| db == it.number()));
+        let keys = dbs
+            .map(|db| write_shard_keys(state, db, export.prefix.as_encoded_bytes(), out))
+            .sum::<io::Result<u64>>()?;
         let as_of_ms = state.now().0;
         done.keys += keys;
         done.shards.push(OfflineShardSummary {
@@ -100,9 +105,9 @@ fn write_export(
 }
 
 /// Writes the keys of a shard. Returns how many there were.
-fn write_shard_keys(state: &ShardStateMachine, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
+fn write_shard_keys(state: &ShardStateMachine, db: Database, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
     let mut count = 0;
-    for (key, stored) in state.scan(Database::ZERO, prefix, b"") {
+    for (key, stored) in state.scan(db, prefix, b"") {
         if let Some(stored) = stored {
             let line = key_line(key, stored, state.now());
             match stored.as_collection() {
@@ -122,7 +127,7 @@ fn key_line(key: &[u8], stored: &StoredKeyValue, now: LogTime) -> Line {
     let expires_at_ms = stored.deadline().map(|deadline| deadline.0);
     let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(now.0));
     let line = stored.as_string().map(|plain| Line::of(key, plain.value_bytes()));
-    Line { ttl_ms, expires_at_ms, ..line.unwrap_or_else(|| Line::of_key(key)) }
+    Line { db: stored.db().number(), ttl_ms, expires_at_ms, ..line.unwrap_or_else(|| Line::of_key(key)) }
 }
 
 fn write_line(out: &mut impl Write, line: &Line) -> io::Result<()> {

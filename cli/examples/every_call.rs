@@ -90,6 +90,10 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let export = client.export_as(b"every/", None, stale).await?;
     println!("at most {:?} ms old", export.staleness_ms());
 
+    // Another database has other keys.
+    let other = client.clone().with_db(1);
+    assert!(other.list(&listing, None).await?.items.is_empty());
+
     // Each call deletes as many keys as its timeout allows.
     while !client.delete_prefix(b"every/").await?.complete {}
     Ok(())

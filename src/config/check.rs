@@ -230,6 +230,7 @@ impl ConfigLayer {
         let heartbeat = number(self.heartbeat_ms, ms(default.heartbeat));
         let election_min = number(self.election_ms_min, ms(default.election_min));
         let election_max = number(self.election_ms_max, ms(default.election_max));
+        let key = bytes(self.key_bytes_max, default.key_bytes_max as u64);
         let segment = bytes(self.segment_bytes, default.segment_bytes);
         let segments = number(self.segments_max, default.segments_max as u64);
         let log_memory_min = 4 * limits::ENTRY_BYTES_MAX as u64;
@@ -244,6 +245,8 @@ impl ConfigLayer {
         check_at_least("election_ms_min", election_min, heartbeat.saturating_mul(3), "3 heartbeats")?;
         check_at_least("election_ms_max", election_max, election_min.saturating_add(1), "election_ms_min + 1")?;
         check_at_most("election_ms_max", election_max, ELECTION_MS_MAX, "a minute")?;
+        check_at_least("key_bytes_max", key, limits::KEY_BYTES_MAX as u64, "1KiB")?;
+        check_at_most("key_bytes_max", key, limits::LONG_KEY_BYTES_MAX as u64, "256KiB")?;
         check_at_least("segment_bytes", segment, limits::SEGMENT_BYTES_MIN, "16MiB")?;
         check_at_most("segment_bytes", segment, 1 << 30, "1GiB")?;
         check_at_least("segments_max", segments, SEGMENTS_MIN, "the current segment, the previous one and a spare")?;
@@ -256,6 +259,7 @@ impl ConfigLayer {
             heartbeat: Duration::from_millis(heartbeat),
             election_min: Duration::from_millis(election_min),
             election_max: Duration::from_millis(election_max),
+            key_bytes_max: usize::try_from(key).expect("checked against a small bound"),
             segment_bytes: segment,
             segments_max: usize::try_from(segments).expect("checked against a small bound"),
             log_memory_bytes_max: log_memory,

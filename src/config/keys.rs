@@ -167,6 +167,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "maximum election timeout, at most a minute; also the lease: a node stays out of \
          elections this long after it starts",
     ),
+    setting_without_flag(
+        "key_bytes_max",
+        "64KiB",
+        "bytes",
+        "longest key of a Redis command or an import; 1KiB to 256KiB",
+    ),
     setting_without_flag("segment_bytes", "64MiB", "bytes", "log segment size; 16MiB to 1GiB"),
     setting_without_flag(
         "segments_max",

@@ -27,7 +27,7 @@ Every flag is also an environment variable and a settings file key: --memory-max
 STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the environment, which
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
 election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
-redis_timeout_ms (4000), redis_close_on_timeout (false),
+redis_timeout_ms (4000), redis_close_on_timeout (false), key_bytes_max (64KiB),
 value_bytes_max (32MiB), request_bytes_max (64MiB), command_args_max (1048576),
 transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
@@ -165,6 +165,9 @@ pub(crate) struct ConfigLayer {
     /// Log segment size, in bytes.
     #[arg(skip)]
     pub(crate) segment_bytes: Option<ByteSizeSetting>,
+    /// Bytes of the longest key.
+    #[arg(skip)]
+    pub(crate) key_bytes_max: Option<ByteSizeSetting>,
     /// Number of segments that forces shards to snapshot.
     #[arg(skip)]
     pub(crate) segments_max: Option<IntegerSetting>,
@@ -251,6 +254,7 @@ impl ConfigLayer {
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),
             election_ms_max: self.election_ms_max.or(below.election_ms_max),
+            key_bytes_max: self.key_bytes_max.or(below.key_bytes_max),
             segment_bytes: self.segment_bytes.or(below.segment_bytes),
             segments_max: self.segments_max.or(below.segments_max),
             log_memory_bytes_max: self.log_memory_bytes_max.or(below.log_memory_bytes_max),

@@ -146,6 +146,7 @@ mod tests {
             ("heartbeat_ms", "50"),
             ("election_ms_min", "200"),
             ("election_ms_max", "300"),
+            ("key_bytes_max", "2KiB"),
             ("segment_bytes", "32MiB"),
             ("segments_max", "9"),
             ("log_memory_bytes_max", "64MiB"),
@@ -163,6 +164,7 @@ mod tests {
             heartbeat: Duration::from_millis(50),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(300),
+            key_bytes_max: 2 << 10,
             segment_bytes: 32 << 20,
             segments_max: 9,
             log_memory_bytes_max: 64 << 20,
@@ -406,6 +408,7 @@ mod tests {
         bad("election_ms_max = 60001", &["election_ms_max", "60000"]);
         bad("segment_bytes = \"15MiB\"", &["segment_bytes", "16MiB"]);
         bad("segment_bytes = \"2GiB\"", &["segment_bytes", "1GiB"]);
+        bad("key_bytes_max = \"1MiB\"", &["key_bytes_max", "256KiB"]);
         bad("segments_max = 2", &["segments_max", "at least 3"]);
         bad("segments_max = 5000", &["segments_max", "4096"]);
         bad("log_memory_bytes_max = \"1MiB\"", &["log_memory_bytes_max"]);
@@ -418,6 +421,8 @@ mod tests {
         use steadfast_codec::types::{Key, Slot};
         assert_eq!(limits::LARGE_VALUE_BYTES_MAX, api::VALUE_BYTES_MAX);
         assert_eq!(limits::KEY_BYTES_MAX, api::KEY_BYTES_MAX);
+        assert_eq!(steadfast_codec::types::Database::COUNT, api::DATABASES);
+        assert_eq!(limits::LONG_KEY_BYTES_MAX, api::LONG_KEY_BYTES_MAX);
         assert_eq!(limits::READ_TIMEOUT_DEFAULT, api::READ_TIMEOUT_DEFAULT);
         assert_eq!(limits::WRITE_TIMEOUT_DEFAULT, api::WRITE_TIMEOUT_DEFAULT);
         assert_eq!(Slot::COUNT, api::slot::COUNT);

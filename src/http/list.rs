@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use steadfast_cli::api::header;
-use steadfast_cli::api::key::{from_key64, to_key64};
 use steadfast_cli::api::list::{ListAnswer, ListItem, ListedShard};
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
@@ -30,6 +29,7 @@ use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
+use super::cursor::{KeyListCursor, key_after};
 use super::kv::{self, ops};
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams, conflicting_params_error};
@@ -37,8 +37,9 @@ use super::response::{HttpHandlerResult, json_response};
 
 /// Bytes of JSON that a key takes beside key and value.
 const ITEM_BYTES: usize = 128;
-const KNOWN_PARAMETERS: [QueryParam; 8] = [
+const KNOWN_PARAMETERS: [QueryParam; 9] = [
     QueryParam::Cursor,
+    QueryParam::Db,
     QueryParam::Limit,
     QueryParam::Prefix,
     QueryParam::Prefix64,
@@ -56,16 +57,19 @@ pub(super) async fn handle_list(
 ) -> HttpHandlerResult {
     let (HttpSharedState { node, capacity, .. }, started) = (app, Instant::now());
     let cluster = node.cluster_id().unwrap_or_default();
-    let (scan, timeout) = parse_list_request(request.uri(), request.headers(), cluster)?;
+    let (scan, cursor, timeout) = parse_list_request(request.uri(), request.headers(), cluster)?;
+    let (db, deadline) = (scan.db, started + timeout);
+    let from = cursor.resolve(node, ReadConsistency::Linearizable, deadline).await;
+    let from = from.map_err(|error| list_error_to_problem(&error, &node.status()))?;
     let _turn = if scan.with_values { capacity.acquire_page_permit().await } else { None };
     let size = capacity.responses.reserve_page();
-    let scan = KeyScanRangeAndLimits { bytes_max: size.bytes(), ..scan };
+    let scan = KeyScanRangeAndLimits { from, bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
-    let (db, with_values, deadline) = (scan.db, scan.with_values, started + timeout);
+    let with_values = scan.with_values;
     let to_problem = |error| list_error_to_problem(&error, &node.status());
     let mut page = node.list_keys(scan, ReadConsistency::Linearizable, &[], deadline).await.map_err(to_problem)?;
     let respond = |page| {
-        let mut response = json_response(StatusCode::OK, &render_page(page, cluster, bytes_max));
+        let mut response = json_response(StatusCode::OK, &render_page(page, cluster, db, bytes_max));
         response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static("linearizable"));
         Ok(response)
     };
@@ -106,26 +110,28 @@ pub(super) fn list_error_to_problem(error: &RequestError, status: &LocalClusterS
     request_error_to_problem(error, ReadOrWrite::Read, status)
 }
 
+/// Returns the scan, where it begins, and the timeout.
 fn parse_list_request(
     uri: &Uri,
     headers: &HeaderMap,
     cluster: ClusterId,
-) -> Result<(KeyScanRangeAndLimits, Duration), Box<Problem>> {
+) -> Result<(KeyScanRangeAndLimits, KeyListCursor, Duration), Box<Problem>> {
     let query = QueryParams::parse(uri, &KNOWN_PARAMETERS)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     require_proxy_route_mode(headers)?;
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
     let start = query.parse_bytes_param(QueryParam::Start, QueryParam::Start64)?;
-    let from = match (query.get(QueryParam::Cursor), start) {
-        (None, start) => start.unwrap_or_default(),
-        (Some(text), None) => KeyListCursor::parse(text, cluster)?.next_key(),
+    let db = query.db()?.unwrap_or_default();
+    let cursor = match (query.get(QueryParam::Cursor), start) {
+        (None, start) => KeyListCursor::new(db, &start.unwrap_or_default()),
+        (Some(text), None) => KeyListCursor::parse(text, cluster, Some(db))?,
         (Some(_), Some(_)) => return Err(conflicting_params_error("start and cursor")),
     };
     let keys_max = query.get(QueryParam::Limit).map(parse_limit).transpose()?;
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let with_values = query.parse_bool_param(QueryParam::Values)?;
     let keys_max = keys_max.unwrap_or(most);
-    Ok((KeyScanRangeAndLimits { db: Database::ZERO, from, prefix, keys_max, bytes_max: 0, with_values }, timeout))
+    Ok((KeyScanRangeAndLimits { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values }, cursor, timeout))
 }
 
 /// Rejects a cross-shard request that disables forwarding.
@@ -147,7 +153,7 @@ fn parse_limit(text: &str) -> Result<u32, Box<Problem>> {
 }
 
 /// Renders a page, up to this many bytes, or one key.
-fn render_page(page: KeyListPage, cluster: ClusterId, bytes_max: usize) -> ListAnswer {
+fn render_page(page: KeyListPage, cluster: ClusterId, db: Database, bytes_max: usize) -> ListAnswer {
     let (mut items, mut room) = (Vec::with_capacity(page.keys.len()), bytes_max);
     let mut upto = page.covered_up_to;
     let mut last = None;
@@ -163,7 +169,7 @@ fn render_page(page: KeyListPage, cluster: ClusterId, bytes_max: usize) -> ListA
         items.push(render_item(&listed));
     }
     let shards = page.headers.iter().map(|facts| ListedShard { shard: facts.shard.0, applied: Exact(facts.applied.0) });
-    let cursor = upto.map(|last| KeyListCursor { cluster, last }.to_text());
+    let cursor = upto.map(|last| KeyListCursor::new(db, &key_after(&last)).to_text(cluster));
     ListAnswer { items, cursor, shards: shards.collect() }
 }
 
@@ -182,51 +188,9 @@ fn string_value(listed: &ListedKey) -> Option<&[u8]> {
     }
 }
 
-const CURSOR_VERSION: u8 = 1;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::http) struct KeyListCursor {
-    pub(in crate::http) cluster: ClusterId,
-    pub(in crate::http) last: Bytes,
-}
-
-impl KeyListCursor {
-    /// Returns its text, which clients take as opaque.
-    pub(in crate::http) fn to_text(&self) -> String {
-        let mut bytes = BytesMut::with_capacity(17 + self.last.len());
-        bytes.put_u8(CURSOR_VERSION);
-        bytes.put_u128(self.cluster.0);
-        bytes.put_slice(&self.last);
-        to_key64(&bytes)
-    }
-
-    /// Reads what [`KeyListCursor::to_text`] wrote for this cluster.
-    pub(in crate::http) fn parse(text: &str, cluster: ClusterId) -> Result<Self, Box<Problem>> {
-        let refuse = |detail: &str| ErrorCode::BadCursor.with_detail(detail);
-        let malformed = || refuse("it is not a cursor of this version");
-        let mut bytes = Bytes::from(from_key64(text.as_bytes()).ok_or_else(malformed)?);
-        if bytes.len() < 17 || bytes.get_u8() != CURSOR_VERSION {
-            return Err(malformed());
-        }
-        if bytes.get_u128() != cluster.0 {
-            return Err(refuse("it is a cursor of another cluster"));
-        }
-        // An export that begins with a large collection has a cursor before any key.
-        if limits::KEY_BYTES_MAX < bytes.len() {
-            return Err(malformed());
-        }
-        Ok(Self { cluster, last: bytes })
-    }
-
-    /// Returns the least key after the last that was listed.
-    pub(in crate::http) fn next_key(&self) -> Bytes {
-        [&self.last[..], &[0]].concat().into()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::key::to_key64;
+    use steadfast_cli::api::key::{from_key64, to_key64};
     use steadfast_cli::api::problem::{Outcome, Retry};
     use steadfast_codec::types::{Revision, ShardId, SlotMapEpoch, TtlMs, Value};
     use steadfast_raft::node::api::UnknownOutcomeCause;
@@ -237,7 +201,8 @@ mod tests {
 
     fn parse_target(target: &str) -> Result<KeyScanRangeAndLimits, Box<Problem>> {
         let uri: Uri = target.parse().expect("a target");
-        parse_list_request(&uri, &HeaderMap::new(), CLUSTER).map(|(scan, _)| scan)
+        parse_list_request(&uri, &HeaderMap::new(), CLUSTER)
+            .map(|(scan, cursor, _)| KeyScanRangeAndLimits { from: cursor.from, ..scan })
     }
 
     #[track_caller]
@@ -276,12 +241,12 @@ mod tests {
 
     #[test]
     fn key_listing_cursor_of_another_cluster_is_refused() {
-        let last = Bytes::from_static(b"a\xff");
-        let text = KeyListCursor { cluster: CLUSTER, last: last.clone() }.to_text();
+        let cursor = KeyListCursor::new(Database::ZERO, &key_after(b"a\xff"));
+        let text = cursor.to_text(CLUSTER);
         assert_eq!(parse_target(&format!("/v1/kv?cursor={text}")), Ok(expected_scan(b"a\xff\0", b"")));
-        let other = KeyListCursor { cluster: ClusterId(8), last }.to_text();
+        let other = cursor.to_text(ClusterId(8));
         let mut newer = from_key64(text.as_bytes()).expect("our own");
-        newer[0] = 2;
+        newer[0] = 3;
         let long = [&newer[..17], &[b'k'; 1_025]].concat();
         for bad in [&other, &to_key64(&newer), &to_key64(&long), &text[..20], "+", "", "AQ"] {
             assert_refused(&format!("/v1/kv?cursor={bad}"), "bad-cursor");
@@ -326,7 +291,7 @@ mod tests {
         let keys = vec![listed_key(b"a", Some(b"\xff".to_vec())), hash, listed_key(b"\xff", None)];
         let covered_up_to = Some(Bytes::from_static(b"\xff"));
         let page = KeyListPage { keys, covered_up_to, headers: vec![], staleness: None };
-        let response = render_page(page, CLUSTER, limits::PAGE_BYTES_MAX);
+        let response = render_page(page, CLUSTER, Database::ZERO, limits::PAGE_BYTES_MAX);
         let expected = serde_json::json!([
             {"key": "a", "value64": "_w", "revision": "7", "expires_in_ms": 9},
             {"key": "b", "type": "hash", "revision": "7", "expires_in_ms": 9},
@@ -344,10 +309,10 @@ mod tests {
         // Even the shortest page makes progress.
         for bytes_max in [limits::PAGE_BYTES_MAX, 1] {
             let page = KeyListPage { keys: keys.clone(), covered_up_to: None, headers: vec![], staleness: None };
-            let response = render_page(page, CLUSTER, bytes_max);
+            let response = render_page(page, CLUSTER, Database::ZERO, bytes_max);
             assert_eq!(response.items.len(), 1);
-            let cursor = KeyListCursor::parse(&response.cursor.expect("there is more"), CLUSTER);
-            assert_eq!(cursor.expect("our own").last, "a");
+            let cursor = KeyListCursor::parse(&response.cursor.expect("there is more"), CLUSTER, None);
+            assert_eq!(cursor.expect("our own").from, "a\0");
         }
     }
 }

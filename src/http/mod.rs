@@ -41,6 +41,7 @@ mod bulk;
 mod capacity;
 mod connection;
 mod control;
+mod cursor;
 mod events;
 #[cfg(test)]
 mod fixture;
@@ -57,6 +58,8 @@ mod response;
 mod route;
 mod router;
 mod routes;
+#[cfg(test)]
+mod tests;
 mod upload;
 
 impl HttpSharedState {

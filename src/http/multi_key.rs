@@ -18,7 +18,7 @@ use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{GetResult, OpResult};
 use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, ReadConsistency, RequestError, ResponseHeader, ShardResponse, ValueOrType,
 };
@@ -49,6 +49,7 @@ const FAILED: HeaderName = HeaderName::from_static(header::BATCH_FAILED);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct MultiKeyExecutionOptions {
+    db: Database,
     timeout: Duration,
     route: ForwardingMode,
     consistency: ReadConsistency,
@@ -83,8 +84,10 @@ pub(super) async fn serve_multi_key(
     let deadline = started + asked.timeout;
     let body = body::read_body(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        MgetOrBatch::Mget => parse_mget_keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect(),
-        MgetOrBatch::Batch => parse_batch_ops(&body)?,
+        MgetOrBatch::Mget => {
+            parse_mget_keys(asked.db, &body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect()
+        }
+        MgetOrBatch::Batch => parse_batch_ops(asked.db, &body)?,
     };
     let values = ResponseValueBudget::new(app.capacity.responses.new_empty_reservation());
     Ok(execute_all(&app.node.with_forwarding(asked.route), typed, asked.consistency, deadline, &values).await)
@@ -101,19 +104,20 @@ fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MgetOrBatch) -> Result<Mul
         return Err(ErrorCode::BadRoute.with_hint(detail, hint));
     }
     let (known, default): (&[QueryParam], _) = match kind {
-        MgetOrBatch::Mget => {
-            (&[QueryParam::Consistency, QueryParam::MaxStaleness, QueryParam::Timeout], limits::READ_TIMEOUT_DEFAULT)
-        }
-        MgetOrBatch::Batch => (&[QueryParam::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
+        MgetOrBatch::Mget => (
+            &[QueryParam::Consistency, QueryParam::Db, QueryParam::MaxStaleness, QueryParam::Timeout],
+            limits::READ_TIMEOUT_DEFAULT,
+        ),
+        MgetOrBatch::Batch => (&[QueryParam::Db, QueryParam::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
     };
     let query = QueryParams::parse(uri, known)?;
     let timeout = query.timeout(default)?;
     let consistency = kv::parse_consistency(&query)?;
     body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
-    Ok(MultiKeyExecutionOptions { timeout, route, consistency })
+    Ok(MultiKeyExecutionOptions { db: query.db()?.unwrap_or_default(), timeout, route, consistency })
 }
 
-fn parse_mget_keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
+fn parse_mget_keys(db: Database, bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
     let asked: MgetRequest = body::parse_json_object(bytes, MGET_EXAMPLE)?;
     let (names, is_text) = match asked {
         MgetRequest { keys: Some(keys), keys64: None } => (keys, true),
@@ -127,16 +131,16 @@ fn parse_mget_keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
     let key = |(at, name): (usize, String)| {
         let place = format!("{}[{at}]", if is_text { "keys" } else { "keys64" });
         let (text, base64) = if is_text { (Some(name), None) } else { (None, Some(name)) };
-        ops::parse_key(text, base64, &place)
+        ops::parse_key(db, text, base64, &place)
     };
     names.into_iter().enumerate().map(key).collect()
 }
 
-fn parse_batch_ops(bytes: &[u8]) -> Result<Vec<ParsedOp>, Box<Problem>> {
+fn parse_batch_ops(db: Database, bytes: &[u8]) -> Result<Vec<ParsedOp>, Box<Problem>> {
     let asked: BatchRequest = body::parse_json_object(bytes, BATCH_EXAMPLE)?;
     check_item_count(asked.ops.len(), BATCH_EXAMPLE)?;
     let ops = asked.ops.into_iter().enumerate();
-    ops.map(|(at, op)| ops::parse_op(op, &format!("ops[{at}]"))).collect()
+    ops.map(|(at, op)| ops::parse_op(db, op, &format!("ops[{at}]"))).collect()
 }
 
 fn check_item_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
@@ -330,32 +334,36 @@ mod tests {
 
     #[test]
     fn mget_keys_parse_as_text_or_base64() {
-        assert_eq!(parse_mget_keys(br#"{"keys": ["a", "b/c", "a"]}"#), Ok(test_keys(&[b"a", b"b/c", b"a"])));
-        assert_eq!(parse_mget_keys(br#"{"keys64": ["_w"]}"#), Ok(test_keys(&[b"\xff"])));
-        assert_refused(parse_mget_keys(br#"{"keys": ["a"], "keys64": ["YQ"]}"#), 400, "bad-json");
-        assert_refused(parse_mget_keys(b"{}"), 400, "bad-json");
-        assert_refused(parse_mget_keys(br#"{"keys": "a"}"#), 400, "bad-json");
-        let problem = parse_mget_keys(br#"{"keys": ["a", ""]}"#).expect_err("an empty key");
+        assert_eq!(
+            parse_mget_keys(Database::ZERO, br#"{"keys": ["a", "b/c", "a"]}"#),
+            Ok(test_keys(&[b"a", b"b/c", b"a"]))
+        );
+        assert_eq!(parse_mget_keys(Database::ZERO, br#"{"keys64": ["_w"]}"#), Ok(test_keys(&[b"\xff"])));
+        assert_refused(parse_mget_keys(Database::ZERO, br#"{"keys": ["a"], "keys64": ["YQ"]}"#), 400, "bad-json");
+        assert_refused(parse_mget_keys(Database::ZERO, b"{}"), 400, "bad-json");
+        assert_refused(parse_mget_keys(Database::ZERO, br#"{"keys": "a"}"#), 400, "bad-json");
+        let problem = parse_mget_keys(Database::ZERO, br#"{"keys": ["a", ""]}"#).expect_err("an empty key");
         assert!(problem.detail.starts_with("keys[1]: "), "{}", problem.detail);
     }
 
     #[test]
     fn mget_and_batch_refuse_too_many_items() {
         let list = |count| format!("{{\"keys\": [{}]}}", vec!["\"a\""; count].join(","));
-        assert_eq!(parse_mget_keys(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
-        assert_refused(parse_mget_keys(list(1_001).as_bytes()), 422, "too-many-items");
-        assert_refused(parse_mget_keys(list(0).as_bytes()), 422, "too-many-items");
+        assert_eq!(parse_mget_keys(Database::ZERO, list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
+        assert_refused(parse_mget_keys(Database::ZERO, list(1_001).as_bytes()), 422, "too-many-items");
+        assert_refused(parse_mget_keys(Database::ZERO, list(0).as_bytes()), 422, "too-many-items");
         let list = |count| format!("{{\"ops\": [{}]}}", vec![r#"{"get": {"key": "a"}}"#; count].join(","));
-        assert_eq!(parse_batch_ops(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
-        assert_refused(parse_batch_ops(list(1_001).as_bytes()), 422, "too-many-items");
+        assert_eq!(parse_batch_ops(Database::ZERO, list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
+        assert_refused(parse_batch_ops(Database::ZERO, list(1_001).as_bytes()), 422, "too-many-items");
     }
 
     #[test]
     fn mget_and_batch_parse_errors_name_the_items_position() {
-        let problem = parse_batch_ops(br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
+        let problem = parse_batch_ops(Database::ZERO, br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
         let problem = problem.expect_err("no value");
         assert!(problem.detail.starts_with("ops[1].put: "), "{}", problem.detail);
-        let problem = parse_batch_ops(b"{\"ops\": [\n\n{\"set\": {}}]}").expect_err("no such operation");
+        let problem =
+            parse_batch_ops(Database::ZERO, b"{\"ops\": [\n\n{\"set\": {}}]}").expect_err("no such operation");
         assert!(problem.detail.contains("line 3"), "{}", problem.detail);
     }
 

@@ -19,6 +19,7 @@ use steadfast_cli::api::membership::REASON_BYTES_MAX;
 use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
 use steadfast_cli::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
 use steadfast_codec::limits;
+use steadfast_codec::types::Database;
 
 use super::events::stream::EVENT_STREAM;
 use super::metrics::MetricsFormat;
@@ -346,6 +347,9 @@ fn all_parameters() -> Value {
 fn openapi_list_and_bulk_params() -> Value {
     json!({
         "prefix": text_query_param("prefix", "The key prefix. Excludes `prefix64`."),
+        "db": db_query_param("The database; 0 by default."),
+        "export_db": db_query_param("Only this database; all by default."),
+        "import_db": db_query_param("The database of lines that name none; 0 by default."),
         "prefix64": pattern_query_param("prefix64", BASE64URL_OR_NONE, "The key prefix, in base64url."),
         "start": text_query_param("start", "The first key to list. Excludes `start64` and `cursor`."),
         "start64": pattern_query_param("start64", BASE64URL_OR_NONE, "The base64url of the first key to list."),
@@ -521,6 +525,11 @@ fn key_parameters() -> Value {
 fn text_query_param(name: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "maxLength": limits::KEY_BYTES_MAX });
     json!({ "name": name, "in": "query", "description": what, "schema": schema })
+}
+
+fn db_query_param(what: &str) -> Value {
+    let schema = json!({ "type": "integer", "minimum": 0, "maximum": Database::COUNT - 1 });
+    json!({ "name": "db", "in": "query", "description": what, "schema": schema })
 }
 
 fn pattern_query_param(name: &str, pattern: &str, what: &str) -> Value {

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::Database;
 use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
@@ -35,18 +34,21 @@ pub(super) async fn handle_delete_prefix(
     auth::check_origin(&head.headers)?;
     body::require_json_type(&head.headers, EXAMPLE)?;
     list::require_proxy_route_mode(&head.headers)?;
-    let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
+    let query = QueryParams::parse(&head.uri, &[QueryParam::Db, QueryParam::Timeout])?;
+    let db = query.db()?.unwrap_or_default();
     let deadline = started + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let prefix = parse_prefix_body(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     // Checked first, so that a denial is logged only as one: those lines are rate-limited.
-    app.node.authorize_delete_prefix(&prefix).map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
+    app.node
+        .authorize_delete_prefix(db, &prefix)
+        .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
 
     let default = || ClientLogin::as_default_user(&app.node, caller.client.address).into();
     let login = app.login.clone().unwrap_or_else(default);
     // The prefix is not logged: it may be a whole key.
     let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
-    match app.node.delete_prefix(Some(Database::ZERO), &prefix, deadline).await {
+    match app.node.delete_prefix(Some(db), &prefix, deadline).await {
         Ok(DeletePrefixResult { deleted, complete }) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));

@@ -9,6 +9,8 @@ use steadfast_cli::api::duration;
 use steadfast_cli::api::key::{from_key64, percent_decode};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
+use steadfast_codec::types::Database;
+use steadfast_state::commands::args::parse_db;
 
 use super::problem::ErrorCode;
 
@@ -20,6 +22,7 @@ pub(super) enum QueryParam {
     Channels,
     Consistency,
     Cursor,
+    Db,
     DryRun,
     FirstLine,
     IfAbsent,
@@ -55,6 +58,7 @@ impl QueryParam {
             Self::Channel | Self::Channels => "channel",
             Self::Consistency => "consistency",
             Self::Cursor => "cursor",
+            Self::Db => "db",
             Self::DryRun => "dry_run",
             Self::FirstLine => "first_line",
             Self::IfAbsent => "if_absent",
@@ -143,6 +147,15 @@ impl<'a> QueryParams<'a> {
                 Err(ErrorCode::BadParameter.with_hint(detail, format!("{name}=true")))
             }
         }
+    }
+
+    /// Returns the database that it names, if any.
+    pub(super) fn db(&self) -> Result<Option<Database>, Box<Problem>> {
+        let Some(text) = self.get(QueryParam::Db) else { return Ok(None) };
+        parse_db(text.as_bytes()).map(Some).map_err(|_invalid| {
+            let detail = format!("db={text} is not a number from 0 to {}", Database::COUNT - 1);
+            ErrorCode::BadParameter.with_hint(detail, "db=1")
+        })
     }
 
     pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Box<Problem>> {

@@ -116,6 +116,7 @@ const READ_PARAMETERS: &[&str] = &[
     "lease",
     "stale_while_revalidate",
     "stale_if_error",
+    "db",
     "timeout",
     "if_match_any",
     "if_none_match",
@@ -141,32 +142,32 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("PUT", "/v1/kv/{key}", "put", Call(kv::handle_put))
         .summary("Stores the body under a key.")
         .with_key_write_defaults(PUT_RESPONSES)
-        .parameters(&["key", "ttl", "timeout", "if_match", "if_absent", "route"])
+        .parameters(&["key", "ttl", "db", "timeout", "if_match", "if_absent", "route"])
         .body(BodyKind::Bytes),
     declare_route("DELETE", "/v1/kv/{key}", "delete", Call(kv::handle_delete))
         .summary("Removes a key.")
         .with_key_write_defaults(DELETE_RESPONSES)
-        .parameters(&["key", "timeout", "if_match", "route"]),
+        .parameters(&["key", "db", "timeout", "if_match", "route"]),
     // A key that no path carries is read at `/v1/kv?key64=`, too: that GET is described as the list.
     declare_route("PUT", "/v1/kv", "put64", Call(kv::handle_put))
         .summary("Stores the body under a base64url key.")
         .with_key_write_defaults(PUT_RESPONSES)
-        .parameters(&["key64", "ttl", "timeout", "if_match", "if_absent", "route"])
+        .parameters(&["key64", "ttl", "db", "timeout", "if_match", "if_absent", "route"])
         .body(BodyKind::Bytes),
     declare_route("DELETE", "/v1/kv", "delete64", Call(kv::handle_delete))
         .summary("Removes a base64url key.")
         .with_key_write_defaults(DELETE_RESPONSES)
-        .parameters(&["key64", "timeout", "if_match", "route"]),
+        .parameters(&["key64", "db", "timeout", "if_match", "route"]),
     declare_route("GET", "/v1/kv", "list", call!(list::handle_list))
         .summary("Lists keys in order across all shards, a page at a time.")
         .with_metric_label_and_access("list", RequiredAccess::Read)
-        .parameters(&["prefix", "prefix64", "start", "start64", "cursor", "limit", "values", "timeout"])
+        .parameters(&["prefix", "prefix64", "start", "start64", "cursor", "limit", "values", "db", "timeout"])
         .responses(&[ok_json_response::<ListAnswer>("A page.")])
         .error_statuses(&[400, 503]),
     declare_route("GET", WATCH_PATH, "watch", call!(watch::handle_watch))
         .summary("Streams key changes, from now or after a position.")
         .with_metric_label_and_access("watch", RequiredAccess::Watch)
-        .parameters(&["prefix", "prefix64", "after", "last_event_id", "timeout"])
+        .parameters(&["prefix", "prefix64", "after", "last_event_id", "db", "timeout"])
         .responses(&[(200, "Events.", event_stream_body::<WatchEvent>())])
         .error_statuses(&[400, 503]),
     declare_route("POST", "/v1/publish", "publish", call!(channels::handle_publish))
@@ -185,56 +186,56 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/incr/{key}", "increment", call!(kv::handle_incr))
         .summary("Increments a counter.")
         .with_incr_defaults()
-        .parameters(&["key", "timeout", "if_match", "if_absent", "route"]),
+        .parameters(&["key", "db", "timeout", "if_match", "if_absent", "route"]),
     declare_route("POST", "/v1/incr", "increment64", call!(kv::handle_incr))
         .summary("Increments a counter under a base64url key.")
         .with_incr_defaults()
-        .parameters(&["key64", "timeout", "if_match", "if_absent", "route"]),
+        .parameters(&["key64", "db", "timeout", "if_match", "if_absent", "route"]),
     declare_route("POST", "/v1/txn", "transact", call!(kv::handle_txn))
         .summary("Runs an atomic transaction in one slot.")
         .with_metric_label_and_access("txn", RequiredAccess::Write)
-        .parameters(&["timeout", "route"])
+        .parameters(&["db", "timeout", "route"])
         .body(json_body::<TxnRequest>())
         .responses(&[ok_json_response::<TxnAnswer>("It was executed."), REDIRECT])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507]),
     declare_route("POST", "/v1/command", "command", call!(kv::handle_command))
         .summary("Runs any Redis data command.")
         .with_metric_label_and_access("command", RequiredAccess::Write)
-        .parameters(&["consistency", "max_staleness", "min_revision", "timeout", "route"])
+        .parameters(&["consistency", "max_staleness", "min_revision", "db", "timeout", "route"])
         .body(json_body::<CommandRequest>())
         .responses(&[ok_json_response::<CommandAnswer>("It was executed."), REDIRECT])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 421, 503, 504, 507]),
     declare_route("POST", "/v1/mget", "mget", call!(multi_key::serve_multi_key, MgetOrBatch::Mget))
         .summary("Reads multiple keys independently.")
         .with_metric_label_and_access("mget", RequiredAccess::Read)
-        .parameters(&["consistency", "max_staleness", "timeout", "route_many"])
+        .parameters(&["consistency", "max_staleness", "db", "timeout", "route_many"])
         .body(json_body::<MgetRequest>())
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
     declare_route("POST", "/v1/batch", "batch", call!(multi_key::serve_multi_key, MgetOrBatch::Batch))
         .summary("Runs multiple independent operations.")
         .with_metric_label_and_access("batch", RequiredAccess::Write)
-        .parameters(&["timeout", "route_many"])
+        .parameters(&["db", "timeout", "route_many"])
         .body(json_body::<BatchRequest>())
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
     declare_route("POST", "/v1/delete-prefix", "delete_prefix", call!(prefix::handle_delete_prefix))
         .summary("Deletes the keys that begin with a prefix, not atomically.")
         .with_metric_label_and_access("delete_prefix", RequiredAccess::Write)
-        .parameters(&["timeout"])
+        .parameters(&["db", "timeout"])
         .body(json_body::<DeletePrefixRequest>())
         .responses(&[PREFIX_DELETED])
         .error_statuses(&[400, 403, 408, 413, 415, 503, 504, 507]),
     declare_route("GET", "/v1/export", "export", call!(bulk::stream_export))
         .summary("Streams keys and their values as JSON lines.")
         .with_metric_label_and_access("export", RequiredAccess::Read)
-        .parameters(&["prefix", "export_cursor", "consistency", "max_staleness", "timeout"])
+        .parameters(&["prefix", "export_cursor", "consistency", "max_staleness", "export_db", "timeout"])
         .responses(&[(200, "A manifest, keys, and an end marker.", BodyKind::Lines)])
         .error_statuses(&[400, 503]),
     declare_route("POST", "/v1/import", "import", call!(bulk::handle_import))
         .summary("Imports the keys of an export.")
         .with_metric_label_and_access("import", RequiredAccess::Write)
-        .parameters(&["first_line", "only_absent", "timeout"])
+        .parameters(&["first_line", "only_absent", "import_db", "timeout"])
         .body(BodyKind::Lines)
         .responses(&[ok_json_response::<ImportAnswer>("All lines are imported.")])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 503, 504, 507]),

@@ -260,7 +260,7 @@ impl ConnectionCommandTable {
             match (self.find_by_name(&args[0]), args.get(1)) {
                 // Client libraries probe for newer features; that does not belong in the audit log.
                 (Some(command), Some(arg)) if command.is_unknown_admin_subcommand(arg) => Ok(false),
-                _ => self.check_rights(rights, args).map(|()| true),
+                _ => self.check_rights(&rights.in_db(session.db_for_next_command()), args).map(|()| true),
             }
         })?;
         if is_known == Some(false) { Err("unknown subcommand".into()) } else { Ok(()) }

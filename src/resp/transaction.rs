@@ -183,6 +183,7 @@ impl MultiState {
 
     async fn add_watched(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
         for key in keys {
+            port.node.check_key_size(key)?;
             let key = Key::new(db, Bytes::copy_from_slice(key))?;
             // The first sight of a key counts.
             if self.watched.iter().any(|watched| watched.key == key) {

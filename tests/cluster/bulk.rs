@@ -228,7 +228,7 @@ fn an_invalid_line_is_reported_and_stops_the_import() {
     let later = format!("{{\"export\": {{\"format\": 2}}}}\n{}", good("x"));
     check("a later format", later, 400, "bad-manifest", "0");
     check("two exports", format!("{MANIFEST}{MANIFEST}"), 400, "bad-line", "1");
-    let long = format!("{MANIFEST}{}", good(&"k".repeat(1_025)));
+    let long = format!("{MANIFEST}{}", good(&"k".repeat(300_000)));
     check("a long key", long, 400, "bad-key", "1");
     let short = format!("{MANIFEST}{}{{\"end\": {{\"keys\": 2}}}}\n", good("x"));
     check("a key is missing", short, 400, "bad-line", "2");

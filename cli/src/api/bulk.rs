@@ -3,6 +3,7 @@
 //! ```text
 //!   {"export": {"format": 1, "cluster": "c0ffee", "version": "0.1.0", "at_ms": 1763760000000}}
 //!   {"key": "cart/42", "value": "[]"}
+//!   {"key": "page", "db": 1, "value": "<p>"}
 //!   {"key64": "_w", "value64": "AAE", "ttl_ms": 59321, "expires_at_ms": 1763760059321}
 //!   {"key": "user/7", "type": "hash", "items": ["name", "Ann", "age", "41"]}
 //!   {"key": "user/7", "type": "hash", "items": ["mail", "a@b"], "more": true}
@@ -133,6 +134,9 @@ pub struct Manifest {
     /// The base64url of what the keys begin with; without it all keys were asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix64: Option<String>,
+    /// The database that was asked for; without it all were.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub db: Option<u8>,
 }
 
 /// The last line of an export.

@@ -59,6 +59,9 @@ pub struct TopKey {
     /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
+    /// Its database; 0 if missing.
+    #[serde(default, skip_serializing_if = "super::is_default_db")]
+    pub db: u8,
     /// Size of the key and its value, in bytes.
     pub bytes: u64,
     /// Recent use frequency, up to 15; recency with an `lru` policy. 0 if not tracked.

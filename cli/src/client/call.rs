@@ -7,7 +7,21 @@ use reqwest::Method;
 use serde::Serialize;
 
 use crate::api::duration::format_ms;
-use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT};
+use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT, bulk, command, incr, key, many, prefix, txn, watch};
+
+/// The routes about keys.
+const KEY_PATHS: [&str; 10] = [
+    key::PATH,
+    incr::PATH,
+    txn::PATH,
+    command::PATH,
+    many::MGET_PATH,
+    many::BATCH_PATH,
+    prefix::PATH,
+    watch::WATCH_PATH,
+    bulk::EXPORT_PATH,
+    bulk::IMPORT_PATH,
+];
 
 #[derive(Clone, Debug)]
 pub(super) struct ApiRequest {
@@ -74,6 +88,11 @@ impl ApiRequest {
     pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {
         self.headers.push((name, value.to_owned()));
         self
+    }
+
+    /// Whether the server takes a database as a parameter.
+    pub(super) fn takes_db(&self) -> bool {
+        KEY_PATHS.iter().any(|path| self.target.starts_with(path))
     }
 
     /// Returns the target, with the timeout in its query.

@@ -92,6 +92,8 @@ pub struct Client {
     curl_options: String,
     health: Arc<health::SharedEndpointHealthTracker>,
     timeout: Option<Duration>,
+    /// The database of its keys. `None`: the server's default.
+    db: Option<u8>,
     /// Whether forwarding is disabled.
     direct: bool,
     /// `None`: requests go to the endpoints, which forward them.
@@ -133,7 +135,7 @@ impl Client {
         let health = Arc::default();
         let (direct, router, token, curl) = (false, None, None, None);
         let (encrypted, curl_options) = (uses_tls(&endpoints), tls.curl_options);
-        Self { http, endpoints, encrypted, curl_options, health, timeout, direct, router, token, curl }
+        Self { http, endpoints, encrypted, curl_options, health, timeout, db: None, direct, router, token, curl }
     }
 
     /// Returns a client whose key requests are never forwarded. A follower serves reads
@@ -142,6 +144,13 @@ impl Client {
     #[must_use]
     pub fn direct(self) -> Self {
         Self { direct: true, ..self }
+    }
+
+    /// Returns a client for the keys of one of the databases 0 to 15. Without this it uses database 0, but exports
+    /// all. It imports into `db` the lines that name no database.
+    #[must_use]
+    pub fn with_db(self, db: u8) -> Self {
+        Self { db: Some(db), ..self }
     }
 
     /// Returns the client with this token on every request.
@@ -237,7 +246,10 @@ impl Client {
             Some(authority) if self.encrypted => format!("https://{authority}"),
             _ => endpoint.to_owned(),
         };
-        let url = format!("{endpoint}{}", call.target_with_timeout(timeout));
+        let mut url = format!("{endpoint}{}", call.target_with_timeout(timeout));
+        if let Some(db) = self.db.filter(|_| call.takes_db()) {
+            append_query_parameter(&mut url, "db", &db.to_string());
+        }
         let mut request = self.http.request(call.method.clone(), &url);
         for (name, value) in &call.headers {
             request = request.header(*name, value);

@@ -20,7 +20,7 @@ pub(super) const HELP: &str = "\
 Exports keys with their values and TTLs as JSON lines, for `steadfast import`.
 
 Examples:
-  steadfast export -f all.ndjson               all keys
+  steadfast export -f all.ndjson               all keys of all databases
   steadfast export cart/ -f carts.ndjson       keys with the prefix cart/
   steadfast export -f all.ndjson --resume      resume an interrupted export
   steadfast export > all.ndjson
@@ -100,11 +100,11 @@ impl ExportCliArgs {
         }
     }
 
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
+    pub(super) async fn run(self, client: &Client, db: Option<u8>, quiet: bool) -> Result<CliCommandResult, CliError> {
         let consistency = self.reading.to_consistency(None)?;
         let prefix = self.prefix.into_vec();
         let begun = match &self.file {
-            Some(path) if self.resume && path.exists() => Some(reopen_for_resume(path, &prefix)?),
+            Some(path) if self.resume && path.exists() => Some(reopen_for_resume(path, db, &prefix)?),
             Some(path) => check_file_absent(path).map(|()| None)?,
             None => None,
         };
@@ -187,7 +187,7 @@ pub(super) fn is_continuation_line(line: &[u8]) -> bool {
 }
 
 /// Opens a file to resume an export, truncating it to the last cursor.
-fn reopen_for_resume(path: &Path, prefix: &[u8]) -> Result<(File, ExportResumePoint), CliError> {
+fn reopen_for_resume(path: &Path, db: Option<u8>, prefix: &[u8]) -> Result<(File, ExportResumePoint), CliError> {
     let unusable = |error: &io::Error| unusable_output_file_error(path, error);
     let mut file = File::options().read(true).write(true).open(path).map_err(|error| unusable(&error))?;
     let (manifest, begun) = find_resume_point(BufReader::new(&file)).map_err(|error| unusable(&error))?;
@@ -200,6 +200,9 @@ fn reopen_for_resume(path: &Path, prefix: &[u8]) -> Result<(File, ExportResumePo
     };
     if manifest.prefix64.unwrap_or_default() != to_key64(prefix) {
         return Err(CliError::usage(format!("{name} was started with another prefix"), "use the same prefix"));
+    }
+    if manifest.db != db {
+        return Err(CliError::usage(format!("{name} was started with another --db"), "use the same --db"));
     }
     if let ExportResumePoint::At { bytes, .. } = &begun {
         file.set_len(*bytes).map_err(|error| unusable(&error))?;

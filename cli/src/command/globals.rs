@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::args::parse_timeout;
 use super::error::CliError;
 use super::stderr::print_stderr;
+use crate::api::DATABASES;
 use crate::client::tls::{CA_ENV, CERT_ENV, Tls};
 use crate::client::token::{TOKEN_FILE_ENV, Token};
 use crate::client::{Client, ENDPOINTS_DEFAULT};
@@ -37,6 +38,10 @@ pub struct GlobalCliOptions {
     #[arg(long, value_name = "FILE", global = true, env = CERT_ENV, hide_env_values = true)]
     pub cert: Option<PathBuf>,
 
+    /// Database of the keys, 0 to 15 [default: 0; an export has all]
+    #[arg(long, value_name = "N", global = true, value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    pub db: Option<u8>,
+
     /// Also print each request as a curl command, with the token as `$(cat FILE)`
     #[arg(long, global = true)]
     pub show_curl: bool,
@@ -63,6 +68,9 @@ impl GlobalCliOptions {
         let mut client = self.build_base_client()?;
         if let Some(path) = &self.token_file {
             client = client.with_token(Token::read(path)?);
+        }
+        if let Some(db) = self.db {
+            client = client.with_db(db);
         }
         if self.show_curl {
             client = client.showing_curl(self.token_file.clone(), print_stderr);

@@ -146,7 +146,7 @@ impl CliCommand {
             Self::Txn(command) => command.run(&client).await,
             Self::Batch(command) => command.run(&client).await,
             Self::Do(command) => command.run(&client).await,
-            Self::Export(command) => command.run(&client, globals.quiet).await,
+            Self::Export(command) => command.run(&client, globals.db, globals.quiet).await,
             Self::Import(command) => command.run(&client, globals.quiet).await,
             Self::Version => {
                 // That no node answers is no failure: this program has a version anyway.

@@ -114,7 +114,8 @@ impl TopKeysReport {
     pub(super) fn to_table(&self, style: TerminalStyle) -> String {
         let row = |it: &TopKey| {
             let key = it.key.clone().or_else(|| it.key64.as_ref().map(|it| format!("key64:{it}")));
-            vec![it.bytes.to_string(), it.uses.to_string(), key.unwrap_or_default()]
+            let db = if it.db == 0 { String::new() } else { format!(" (db {})", it.db) };
+            vec![it.bytes.to_string(), it.uses.to_string(), key.unwrap_or_default() + &db]
         };
         let rows = self.keys.iter().map(row).collect();
         table_fitted_to_width(&["BYTES", "USES", "KEY"], rows, &["BYTES", "USES"], style)
@@ -191,7 +192,7 @@ mod tests {
     #[test]
     fn top_keys_are_merged_from_all_nodes() {
         let top = |name: &str, bytes, uses| TopKeys {
-            keys: vec![TopKey { key: Some(name.to_owned()), key64: None, bytes, uses }],
+            keys: vec![TopKey { key: Some(name.to_owned()), key64: None, db: 0, bytes, uses }],
         };
         let tops = || vec![top("small", 100, 9), top("big", 900, 1)];
         let first = |rank| TopKeysReport::merge(tops(), rank, 1, Vec::new()).to_raw();

@@ -60,6 +60,8 @@ pub struct NodeTuning {
     pub election_min: Duration,
     /// Longest such time. Default: 600 ms.
     pub election_max: Duration,
+    /// Bytes of the longest key of a Redis command or an import.
+    pub key_bytes_max: usize,
     /// Bytes of a log segment.
     pub segment_bytes: u64,
     /// Segments past which shards are made to snapshot.
@@ -106,6 +108,7 @@ impl Default for NodeTuning {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(400),
             election_max: Duration::from_millis(600),
+            key_bytes_max: steadfast_codec::limits::LONG_KEY_BYTES_DEFAULT,
             segment_bytes: steadfast_codec::limits::SEGMENT_BYTES_DEFAULT,
             segments_max: steadfast_codec::limits::SEGMENTS_MAX_DEFAULT,
             log_memory_bytes_max: steadfast_codec::limits::LOG_MEMORY_BYTES_DEFAULT,

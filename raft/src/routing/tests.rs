@@ -248,3 +248,13 @@ fn decoding_refuses_a_forwarded_request_with_two_hops() {
     let refused = Err(DecodeError::OutOfBounds { what: "hop count" });
     assert_eq!(ForwardedRequest::decode(hopped.freeze()), refused);
 }
+
+#[test]
+fn forwarded_scans_carry_their_database_and_long_bounds() {
+    for len in [65_534, 65_535, 65_536] {
+        let mut request = scan_request(1, ReadConsistency::Linearizable);
+        (request.scan.db, request.scan.from) = (Database::new(15).unwrap(), vec![7; len].into());
+        let Ok(ForwardedRequest::Scan(received)) = round_trip_request(&request) else { panic!("no scan of {len}") };
+        assert!(received.scan == request.scan);
+    }
+}

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use rand::RngExt as _;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Database, Key, ReleaseVersion, Revision, ShardId, Slot};
+use steadfast_codec::types::{Database, Key, KeyError, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
@@ -67,6 +67,7 @@ impl Node {
             if names_setting { why.with_suffix(self.request_limits_hint()) } else { why }
         };
         let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
+        call.keys().try_for_each(|name| self.check_key_size(name))?;
         if let Some(args) = call.geosearchstore_args() {
             return self.parse_call(db, b"GEOSEARCHSTORE", args);
         }
@@ -105,6 +106,14 @@ impl Node {
         let name = words[0].to_ascii_lowercase();
         Err(format!("'{}' cannot be part of a transaction here: {why}; send it without MULTI", name.escape_ascii())
             .into())
+    }
+
+    pub fn check_key_size(&self, name: &[u8]) -> Result<(), KeyError> {
+        if name.len() <= self.tuning().key_bytes_max {
+            Ok(())
+        } else {
+            Err(KeyError::OverSetting { bytes: name.len() })
+        }
     }
 
     /// Whether one shard has all keys, so that any can change atomically. False for clients that
@@ -236,18 +245,18 @@ impl Node {
 
     /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,
     /// which roles allow separately from `DEL`: the protocol checks that command.
-    pub fn authorize_delete_prefix(&self, prefix: &[u8]) -> Result<(), AccessDenied> {
+    pub fn authorize_delete_prefix(&self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
         if prefix.is_empty() {
-            return self.authorize_all_keys(&DELPREFIX);
+            return self.authorize_all_keys(db, &DELPREFIX);
         }
-        self.authorize(|rights| rights.check_access(&CommandPermission::DEL, [prefix])).map(drop)
+        self.authorize(|rights| rights.in_db(db).check_access(&CommandPermission::DEL, [prefix])).map(drop)
     }
 
     /// Checks that the caller has the rights that `operation` needs on all keys.
-    fn authorize_all_keys(&self, operation: &commands::CommandSpec) -> Result<(), AccessDenied> {
+    fn authorize_all_keys(&self, db: Database, operation: &commands::CommandSpec) -> Result<(), AccessDenied> {
         let need = if operation.is_write() { RequiredAccess::Write } else { RequiredAccess::Read };
         let denied = AccessDenied::Key(operation.name);
-        self.authorize(|rights| rights.has_prefix_for(need, b"").then_some(()).ok_or(denied)).map(drop)
+        self.authorize(|rights| rights.in_db(db).has_prefix_for(need, b"").then_some(()).ok_or(denied)).map(drop)
     }
 
     async fn delete_prefix_step(
@@ -257,7 +266,9 @@ impl Node {
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<(u64, bool), RequestError> {
-        self.authorize_delete_prefix(prefix)?;
+        self.databases()
+            .filter(|it| db.is_none_or(|db| db == *it))
+            .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
         let args = if ReleaseVersion::V0_3 <= self.cluster_release() {
             vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
         } else {
@@ -282,7 +293,7 @@ impl Node {
         self.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
-        self.authorize_all_keys(&DBSIZE)?;
+        self.authorize_all_keys(db, &DBSIZE)?;
         let counts =
             shards.into_iter().map(|it| self.run_on_shard(it, vec![keyless_call(&DBSIZE, db, Vec::new())], deadline));
         let counts = try_join_all(counts).await?;
@@ -297,7 +308,7 @@ impl Node {
         self.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let mut shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
-        self.authorize_all_keys(&RANDOMKEY)?;
+        self.authorize_all_keys(db, &RANDOMKEY)?;
         while !shards.is_empty() {
             let number = runtime::task_rng().random::<u64>();
             let at = usize::try_from(number % shards.len() as u64).expect("a few shards");

@@ -28,7 +28,7 @@ impl Node {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
-        self.authorize(|rights| rights.check_access(&CommandPermission::GET, [key.as_bytes()]))?;
+        self.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
         if key.is_extended() {
             Box::pin(self.check_extended_keys_supported(deadline)).await?;
         }
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Returns the databases that may have keys.
-    pub fn databases(&self) -> impl Iterator<Item = Database> + use<> {
+    pub(super) fn databases(&self) -> impl Iterator<Item = Database> + use<> {
         let has_all = ReleaseVersion::V0_3 <= self.cluster_release();
         Database::all().filter(move |db| has_all || *db == Database::ZERO)
     }

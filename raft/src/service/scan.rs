@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{Database, ShardId};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<KeyListPage, RequestError> {
         let permission = if scan.with_values { CommandPermission::DUMP } else { CommandPermission::SCAN };
-        let mut prefixes = self.permitted_prefixes(&permission, &scan.prefix)?;
+        let mut prefixes = self.permitted_prefixes(&permission, scan.db, &scan.prefix)?;
         let last = prefixes.pop().expect("without a prefix the list is refused");
         prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
         for prefix in prefixes {
@@ -49,13 +49,26 @@ impl Node {
         self.fetch_merged_page(KeyScanRangeAndLimits { prefix: last, ..scan }, consistency, seen, deadline).await
     }
 
+    /// Returns the next database after `db` in which the caller may read what keys with `prefix` hold.
+    pub fn next_readable_db(&self, db: Database, prefix: &[u8]) -> Option<Database> {
+        // A revoked login is refused by the read that follows.
+        let rights = self.caller_rights_if_restricted().ok().flatten();
+        self.databases().filter(|next| db < *next).find(|next| {
+            rights
+                .as_ref()
+                .is_none_or(|it| it.in_db(*next).permitted_subprefixes(&CommandPermission::DUMP, prefix).is_ok())
+        })
+    }
+
     /// Returns the parts of `prefix` that the caller may list: at least one, ascending and disjoint.
     pub(crate) fn permitted_prefixes(
         &self,
         permission: &CommandPermission,
+        db: Database,
         prefix: &[u8],
     ) -> Result<Vec<Bytes>, AccessDenied> {
         let granted = self.authorize(|rights| {
+            let rights = rights.in_db(db);
             let parts = rights.permitted_subprefixes(permission, prefix)?;
             Ok(parts.into_iter().map(Bytes::copy_from_slice).collect())
         })?;

@@ -221,7 +221,7 @@ impl Node {
         seen: &ResponseHeader,
         deadline: Instant,
     ) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
-        self.authorize(|rights| rights.check_access(&CommandPermission::DUMP, [key.as_bytes()]))?;
+        self.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
         let request = CollectionViewRequest::Open { key: key.clone(), min_applied: seen.applied };
         loop {
             let mut error = CollectionViewError::Unavailable(format!("shard {} is unreachable", seen.shard));
@@ -386,7 +386,7 @@ impl CollectionSnapshotHandle {
     /// Returns the next items. `None`: there are no more.
     pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, CollectionViewError> {
         let Some(start) = self.next else { return Ok(None) };
-        self.view.node.authorize(|rights| rights.check_access(&CommandPermission::DUMP, [self.key.as_bytes()]))?;
+        self.view.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &self.key))?;
         let request = CollectionViewRequest::Read { view: self.view.number, start };
         let page: CollectionItemPage = self.view.read(&request, deadline).await?;
         self.next = page.next;

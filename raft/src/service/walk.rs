@@ -33,7 +33,7 @@ pub struct ClusterKeyIterator {
 impl Node {
     /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
     pub async fn iterate_keys(&self, db: Database, prefix: &[u8]) -> Result<ClusterKeyIterator, RequestError> {
-        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, prefix)?;
+        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
         if self.forwarding != ForwardingMode::Proxy {
             self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
         }

@@ -1,7 +1,8 @@
 //! The script cache across nodes.
 
-use super::*;
 use steadfast_codec::types::Database;
+
+use super::*;
 
 /// Returns the text that an `EVALSHA` runs there, if the node finds it.
 async fn evalsha_text(host: &SimHost, hash: &Bytes) -> Option<Bytes> {

@@ -1,8 +1,12 @@
 //! What a user's rights allow.
 //!
 //! Each command declares a [`CommandPermission`]. It is allowed on a key if one grant of the user has both the command
-//! and a prefix of the key: two roles together allow what each does, and nothing more. Prefixes apply in
-//! every database, as in Redis.
+//! and a prefix of the key: two roles together allow what each does, and nothing more. As in Redis, prefixes
+//! apply in every database, but a grant without `SELECT` applies only in database 0.
+
+use std::borrow::Cow;
+
+use steadfast_codec::types::Database;
 
 use super::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX};
 use crate::entry::access::{RolePermissions, UserRights};
@@ -107,6 +111,7 @@ impl CommandPermission {
     pub const SCAN: Self = Self::new("SCAN", AclCategory::Keyspace, RequiredAccess::Read);
     /// Reading whatever a key holds, as exports and lists with values do.
     pub const DUMP: Self = Self::new("DUMP", AclCategory::Keyspace, RequiredAccess::Read);
+    const SELECT: Self = Self::new("SELECT", AclCategory::Connection, RequiredAccess::Login);
     pub const PUBLISH: Self = Self::new("PUBLISH", AclCategory::PubSub, RequiredAccess::Channel);
     pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", AclCategory::PubSub, RequiredAccess::Channel);
     pub const WATCH: Self = Self::new("WATCH", AclCategory::Watch, RequiredAccess::Watch);
@@ -150,6 +155,14 @@ impl UserRights {
     /// Whether they allow everything. The checks below are for those that do not.
     pub fn is_admin(&self) -> bool {
         self.0.iter().any(|grant| grant.is_admin)
+    }
+
+    /// Returns those that apply to the keys of `db`.
+    pub fn in_db(&self, db: Database) -> Cow<'_, Self> {
+        if db == Database::ZERO {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self(self.0.iter().filter(|it| it.allows_command(&CommandPermission::SELECT)).cloned().collect()))
     }
 
     /// Returns the prefixes on which a command is allowed. Watching is not a command, so no rule limits it.
@@ -218,13 +231,13 @@ impl UserRights {
 
     /// Whether a subscriber may get a message. A keyspace notification names a key, which it must be allowed to watch.
     pub fn may_receive(&self, channel: &[u8], payload: &[u8]) -> bool {
-        let after_db = |prefix| {
+        let split = |prefix| {
             let rest = channel.strip_prefix(prefix)?;
-            rest[rest.iter().take_while(|byte| byte.is_ascii_digit()).count()..].strip_prefix(DB_SUFFIX)
+            let (db, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+            Some((Database::new(str::from_utf8(db).ok()?.parse().ok()?)?, rest.strip_prefix(DB_SUFFIX)?))
         };
-        match after_db(KEYSPACE_PREFIX) {
-            Some(key) => self.has_prefix_for(RequiredAccess::Watch, key),
-            None if after_db(KEYEVENT_PREFIX).is_some() => self.has_prefix_for(RequiredAccess::Watch, payload),
+        match split(KEYSPACE_PREFIX).or_else(|| split(KEYEVENT_PREFIX).map(|(db, _)| (db, payload))) {
+            Some((db, key)) => self.in_db(db).has_prefix_for(RequiredAccess::Watch, key),
             None => self.has_prefix_for(RequiredAccess::Channel, channel),
         }
     }

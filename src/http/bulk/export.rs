@@ -5,7 +5,7 @@
 //! starts, so early errors are ordinary problem responses. A later error aborts the connection
 //! without an end mark.
 //!
-//! A collection too large for a page is read in parts: see [`super::large`].
+//! Databases follow one another. A collection too large for a page is read in parts: see [`super::large`].
 
 use std::io;
 use std::sync::Arc;
@@ -34,16 +34,17 @@ use tokio::time::Instant;
 use super::large::{CollectionExport, CollectionExportStep, ExportError};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::capacity::HttpResourceBudgets;
-use crate::http::kv;
-use crate::http::list::{self, KeyListCursor};
+use crate::http::cursor::{KeyListCursor, key_after};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
+use crate::http::{kv, list};
 use crate::items;
 use crate::listener::DrainSignal;
 
-const KNOWN_PARAMETERS: [QueryParam; 6] = [
+const KNOWN_PARAMETERS: [QueryParam; 7] = [
     QueryParam::Consistency,
     QueryParam::Cursor,
+    QueryParam::Db,
     QueryParam::MaxStaleness,
     QueryParam::Prefix,
     QueryParam::Prefix64,
@@ -57,8 +58,10 @@ const COUNT_MAX: u64 = 1 << 48;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ExportParams {
+    /// `None`: all databases.
+    db: Option<Database>,
     prefix: Bytes,
-    from: Bytes,
+    start: KeyListCursor,
     /// The number of keys before the cursor.
     keys: u64,
     /// How long a page may take.
@@ -74,6 +77,9 @@ struct ExportStream {
     capacity: Arc<HttpResourceBudgets>,
     cluster: ClusterId,
     params: ExportParams,
+    /// The database and the key at which the next page begins.
+    db: Database,
+    from: Bytes,
     /// The previous page's headers.
     page_headers: Vec<ResponseHeader>,
     /// How old the first page was at most, if it was stale.
@@ -91,11 +97,15 @@ pub(in crate::http) async fn stream_export(
     let cluster = node.cluster_id().unwrap_or_default();
     let params = parse_export_request(request.uri(), request.headers(), cluster)?;
     let at_ms = node.wall_ms();
+    let from = params.start.clone().resolve(node, params.consistency, Instant::now() + params.timeout).await;
+    let from = from.map_err(|error| list::list_error_to_problem(&error, &node.status()))?;
     let mut export = ExportStream {
         node: node.clone(),
         draining: caller.stopping.clone(),
         capacity: Arc::clone(capacity),
         cluster,
+        db: params.start.db,
+        from,
         params,
         page_headers: Vec::new(),
         staleness_ms: None,
@@ -135,17 +145,18 @@ fn parse_export_request(uri: &Uri, headers: &HeaderMap, cluster: ClusterId) -> R
     let consistency = kv::parse_consistency(&query)?;
     list::require_proxy_route_mode(headers)?;
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
-    let (keys, from) = match query.get(QueryParam::Cursor) {
-        None => (0, Bytes::new()),
+    let db = query.db()?;
+    let (keys, start) = match query.get(QueryParam::Cursor) {
+        None => (0, KeyListCursor::new(db.unwrap_or_default(), &Bytes::new())),
         Some(text) => {
             // Without a count it is a list cursor, or invalid.
             let (keys, rest) = text.split_once('.').unwrap_or_default();
             let keys: Option<u64> = keys.parse().ok().filter(|keys| *keys <= COUNT_MAX);
-            let cursor = KeyListCursor::parse(if keys.is_some() { rest } else { "" }, cluster)?;
-            (keys.unwrap_or_default(), cursor.next_key())
+            let cursor = KeyListCursor::parse(if keys.is_some() { rest } else { "" }, cluster, db)?;
+            (keys.unwrap_or_default(), cursor)
         }
     };
-    Ok(ExportParams { prefix, from, keys, timeout, consistency })
+    Ok(ExportParams { db, prefix, start, keys, timeout, consistency })
 }
 
 impl ExportStream {
@@ -159,6 +170,7 @@ impl ExportStream {
             at_ms,
             staleness_ms: self.staleness_ms,
             prefix64,
+            db: self.params.db.map(Database::number),
         };
         let mut line = Vec::new();
         Line { export: Some(manifest), ..Line::default() }.push_to(&mut line);
@@ -179,8 +191,8 @@ impl ExportStream {
         let size = capacity.responses.reserve_page();
         let bytes_max = usize::try_from(size.bytes()).unwrap_or(usize::MAX);
         let scan = KeyScanRangeAndLimits {
-            db: Database::ZERO,
-            from: self.params.from.clone(),
+            db: self.db,
+            from: self.from.clone(),
             prefix: self.params.prefix.clone(),
             keys_max: u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number"),
             bytes_max: size.bytes(),
@@ -195,28 +207,28 @@ impl ExportStream {
         let mut out = Vec::new();
         // The remaining TTL is relative to now.
         let now_ms = self.node.wall_ms();
-        let (mut upto, mut last) = (page.covered_up_to, self.last_key());
+        let mut upto = page.covered_up_to;
         let mut keys = page.keys.into_iter().peekable();
         while let Some(listed) = keys.next() {
-            let line = key_line(&listed, now_ms);
+            let line = Line { db: self.db.number(), ..key_line(&listed, now_ms) };
             match &listed.content {
                 Some(KeyContent::Value(_)) => line.push_to(&mut out),
                 Some(KeyContent::Collection(collection)) => {
                     items::collection_lines(line, collection).for_each(|line| line.push_to(&mut out));
                 }
                 None => {
-                    self.large_collection = Some(CollectionExport::new(&listed, line, &self.page_headers));
-                    return Ok(self.append_cursor_or_end_line(Some(last), out));
+                    self.large_collection = Some(CollectionExport::new(self.db, &listed, line, &self.page_headers));
+                    return Ok(self.append_cursor_line(out));
                 }
             }
             self.params.keys += 1;
-            last = listed.key.clone();
+            self.from = key_after(&listed.key);
             if bytes_max <= out.len() && keys.peek().is_some() {
                 upto = Some(listed.key);
                 break;
             }
         }
-        Ok(self.append_cursor_or_end_line(upto, out))
+        Ok(self.end_page(upto, out))
     }
 
     async fn next_large_collection_chunk(&mut self, mut large: CollectionExport) -> Result<Bytes, ExportError> {
@@ -232,35 +244,36 @@ impl ExportStream {
             // The cursor is repeated, so that the client does not take the wait for a failure.
             CollectionExportStep::Wait => {
                 self.large_collection = Some(large);
-                return Ok(self.append_cursor_or_end_line(Some(self.last_key()), out));
+                return Ok(self.append_cursor_line(out));
             }
             CollectionExportStep::Reread => {}
             // The keys after it have not been read yet.
-            CollectionExportStep::End => return Ok(self.append_cursor_or_end_line(Some(large.into_key()), out)),
+            CollectionExportStep::End => return Ok(self.end_page(Some(large.into_key()), out)),
         }
         Ok(out.into())
     }
 
-    /// Returns the key of the last cursor, or an empty one before the first.
-    fn last_key(&self) -> Bytes {
-        self.params.from.slice(..self.params.from.len().saturating_sub(1))
+    /// Ends the page after this key, or else its database, and after the last database the export.
+    fn end_page(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
+        if let Some(last) = upto {
+            self.from = key_after(&last);
+            return self.append_cursor_line(out);
+        }
+        if let Some(next) =
+            self.node.next_readable_db(self.db, &self.params.prefix).filter(|_| self.params.db.is_none())
+        {
+            (self.db, self.from) = (next, Bytes::new());
+        } else {
+            self.ended = true;
+            Line { end: Some(End { keys: self.params.keys }), ..Line::default() }.push_to(&mut out);
+        }
+        out.shrink_to_fit();
+        out.into()
     }
 
-    /// Ends the page after this key, or the whole export.
-    fn append_cursor_or_end_line(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
-        let keys = self.params.keys;
-        match upto {
-            Some(last) => {
-                let cursor = KeyListCursor { cluster: self.cluster, last };
-                self.params.from = cursor.next_key();
-                let text = format!("{keys}.{}", cursor.to_text());
-                Line { cursor: Some(text), ..Line::default() }.push_to(&mut out);
-            }
-            None => {
-                self.ended = true;
-                Line { end: Some(End { keys }), ..Line::default() }.push_to(&mut out);
-            }
-        }
+    fn append_cursor_line(&self, mut out: Vec<u8>) -> Bytes {
+        let cursor = KeyListCursor::new(self.db, &self.from).to_text(self.cluster);
+        Line { cursor: Some(format!("{}.{cursor}", self.params.keys)), ..Line::default() }.push_to(&mut out);
         // The buffer may wait for a slow reader, so release its spare capacity.
         out.shrink_to_fit();
         out.into()
@@ -295,14 +308,15 @@ mod tests {
     #[test]
     fn export_parameters_are_parsed_or_refused() {
         let asked = |prefix: &'static str, from: &'static [u8], keys| ExportParams {
+            db: None,
             prefix: Bytes::from(prefix),
-            from: Bytes::from_static(from),
+            start: KeyListCursor::new(Database::ZERO, &Bytes::from_static(from)),
             keys,
             timeout: limits::READ_TIMEOUT_DEFAULT,
             consistency: ReadConsistency::Linearizable,
         };
         assert_eq!(parse_target("/v1/export"), Ok(asked("", b"", 0)));
-        let cursor = |cluster| KeyListCursor { cluster, last: Bytes::from_static(b"cart/9") }.to_text();
+        let cursor = |cluster| KeyListCursor::new(Database::ZERO, &key_after(b"cart/9")).to_text(cluster);
         let (own, foreign) = (cursor(CLUSTER), cursor(ClusterId(8)));
         let on = parse_target(&format!("/v1/export?prefix=cart/&cursor=31.{own}"));
         assert_eq!(on, Ok(asked("cart/", b"cart/9\0", 31)));

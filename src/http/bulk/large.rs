@@ -28,6 +28,7 @@ const LIST_ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct CollectionExport {
+    db: Database,
     listed: ListedKey,
     /// Its first line as of the listing, without the items.
     first: Line,
@@ -79,9 +80,9 @@ pub(super) enum ExportError {
 
 impl CollectionExport {
     /// Starts from the key's listing, its first line, and the page's headers.
-    pub(super) fn new(listed: &ListedKey, first: Line, seen: &[ResponseHeader]) -> Self {
+    pub(super) fn new(db: Database, listed: &ListedKey, first: Line, seen: &[ResponseHeader]) -> Self {
         let lines = CollectionExportEncoder::new(first.clone(), listed.kind);
-        Self { listed: listed.clone(), first, lines, source: CollectionExportReadMode::Unopened(seen.to_vec()) }
+        Self { db, listed: listed.clone(), first, lines, source: CollectionExportReadMode::Unopened(seen.to_vec()) }
     }
 
     pub(super) fn into_key(self) -> Bytes {
@@ -119,7 +120,7 @@ impl CollectionExport {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
-        let key = Key::new(Database::ZERO, self.listed.key.clone()).expect("it is stored");
+        let key = Key::new(self.db, self.listed.key.clone()).expect("it is stored");
         let found = node.get(key, consistency, deadline).await?.body;
         let Some((found, value)) = found.as_ref().and_then(|found| Some((found, found.string_value()?))) else {
             return Ok((None, CollectionExportStep::Reread));
@@ -136,7 +137,7 @@ impl CollectionExport {
         seen: &ResponseHeader,
         deadline: Instant,
     ) -> Result<CollectionExportStep, CollectionViewError> {
-        let key = Key::new(Database::ZERO, self.listed.key.clone()).expect("it is stored");
+        let key = Key::new(self.db, self.listed.key.clone()).expect("it is stored");
         match node.open_collection_view(key, seen, deadline).await {
             Ok(Some(view)) => {
                 let ttl_ms = view.expires_in().map(|ttl| ttl.0);
@@ -166,7 +167,7 @@ impl CollectionExport {
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
         let ListedKey { key, kind: listed_kind, .. } = &self.listed;
         let words = vec![key.clone(), cursor.cursor.to_string().into(), ITEMS_PER_CALL.into()];
-        let call = node.parse_call(Database::ZERO, b"ITEMS", words).expect("these words are its own");
+        let call = node.parse_call(self.db, b"ITEMS", words).expect("these words are its own");
         let response = node.run_calls(&mut vec![call], consistency, deadline).await?;
         let output = response.body.into_iter().next();
         let Some(RedisReply::List(parts)) = output else { return Ok((None, CollectionExportStep::Reread)) };

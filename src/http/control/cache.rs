@@ -53,7 +53,7 @@ pub(in crate::http) async fn handle_top_keys(
     let top = app.node.top_keys(rank, count).await;
     let key = |it: &steadfast_raft::cluster::status::cache::RankedKey| {
         let (key, key64) = text_or_base64(it.key.as_bytes());
-        TopKey { key, key64, bytes: it.bytes, uses: it.uses }
+        TopKey { key, key64, db: it.key.db().number(), bytes: it.bytes, uses: it.uses }
     };
     Ok(json_response(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
 }

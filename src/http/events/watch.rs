@@ -7,7 +7,6 @@ use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
-use steadfast_codec::types::Database;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap};
@@ -20,8 +19,8 @@ use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
 
-const KNOWN_PARAMETERS: [QueryParam; 4] =
-    [QueryParam::After, QueryParam::Prefix, QueryParam::Prefix64, QueryParam::Timeout];
+const KNOWN_PARAMETERS: [QueryParam; 5] =
+    [QueryParam::After, QueryParam::Db, QueryParam::Prefix, QueryParam::Prefix64, QueryParam::Timeout];
 
 struct WatchEventProducer {
     watch: PrefixWatch,
@@ -36,11 +35,12 @@ pub(in crate::http) async fn handle_watch(
     let (head, _body) = request.into_parts();
     let query = QueryParams::parse(&head.uri, &KNOWN_PARAMETERS)?;
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
+    let db = query.db()?.unwrap_or_default();
     let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     // A stream that failed to open has ended with an empty position.
     let after = resume_position(&query, &head.headers).filter(|after| !after.is_empty());
     let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
-    let watch = app.node.watch(Database::ZERO, prefix, after.as_deref(), deadline).await;
+    let watch = app.node.watch(db, prefix, after.as_deref(), deadline).await;
     let watch = watch.map_err(|error| watch_error_to_problem(error, &app.node))?;
     let watcher = WatchEventProducer { watch, framing: stream.framing };
     Ok(stream.respond(watcher.render(None), watcher))

@@ -30,6 +30,7 @@ const EXAMPLE: &str = "send [\"EXPIRE\", \"session/7\", 1800] as application/jso
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HttpCommandQueryParams {
+    pub(super) db: Database,
     /// The consistency of a read-only command.
     pub(super) consistency: ReadConsistency,
     pub(super) timeout: Duration,
@@ -42,12 +43,18 @@ impl HttpCommandQueryParams {
         auth::check_origin(headers)?;
         body::require_json_type(headers, EXAMPLE)?;
         let route = request::parse_route_header(headers)?;
-        let known = [QueryParam::Consistency, QueryParam::MaxStaleness, QueryParam::MinRevision, QueryParam::Timeout];
+        let known = [
+            QueryParam::Consistency,
+            QueryParam::Db,
+            QueryParam::MaxStaleness,
+            QueryParam::MinRevision,
+            QueryParam::Timeout,
+        ];
         let query = QueryParams::parse(uri, &known)?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         let consistency = request::parse_consistency(&query)?;
         body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
-        Ok(Self { consistency, timeout, route })
+        Ok(Self { db: query.db()?.unwrap_or_default(), consistency, timeout, route })
     }
 }
 
@@ -65,6 +72,7 @@ fn bad_command_error(why: String) -> Box<Problem> {
 
 pub(super) async fn authorize_and_parse_call(
     node: &Node,
+    db: Database,
     mut words: Vec<Bytes>,
     deadline: Instant,
 ) -> Result<RedisCall, Box<Problem>> {
@@ -82,7 +90,7 @@ pub(super) async fn authorize_and_parse_call(
     if is_evalsha(&words[0]) {
         Box::pin(node.fetch_scripts(rest.get(..1).unwrap_or_default())).await;
     }
-    node.parse_call(Database::ZERO, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
+    node.parse_call(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }
 
 /// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.

@@ -89,7 +89,7 @@ async fn run_key_request(
         }
         KeyOperation::GetOrLease(fetch) => {
             // Others would wait for a value from a client that cannot store it.
-            let may_store = node.authorize(|it| it.check_access(&CommandPermission::SET, [fetch.wait.key.as_bytes()]));
+            let may_store = node.authorize(|it| it.check_key(&CommandPermission::SET, &fetch.wait.key));
             may_store.map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
             let fetched = Box::pin(lease::get_or_acquire_fill_lease(&node, &fetch, draining.clone())).await;
             return match fetched {
@@ -129,7 +129,7 @@ pub(super) async fn handle_txn(
     let (head, body) = request.into_parts();
     let asked = txn::TxnParams::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
-    let command = txn::parse_txn_body(&body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
+    let command = txn::parse_txn_body(asked.db, &body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
@@ -143,7 +143,7 @@ pub(super) async fn handle_command(
     let asked = command::HttpCommandQueryParams::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
-    let call = command::authorize_and_parse_call(&node, words, deadline).await?;
+    let call = command::authorize_and_parse_call(&node, asked.db, words, deadline).await?;
     let wanted = if call.is_write() { ReadOrWrite::Write } else { ReadOrWrite::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {

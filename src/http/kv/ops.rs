@@ -9,7 +9,7 @@ use steadfast_cli::api::ops::{
     DeleteOp, DeleteResult, GetOp, GetResult, IncrOp, IncrResult, Must, Op, OpResult, PutOp, PutResult, text_or_base64,
 };
 use steadfast_cli::api::problem::Problem;
-use steadfast_codec::types::{Key, Revision, Value};
+use steadfast_codec::types::{Database, Key, Revision, Value};
 use steadfast_raft::node::api::ResponseHeader;
 use steadfast_state::entry::increment::IncrementResult;
 use steadfast_state::entry::reply::KeyCommandResult;
@@ -21,15 +21,15 @@ use crate::http::problem::ErrorCode;
 /// An operation's command, and what must hold for its key.
 pub(in crate::http) type ParsedOp = (KeyCommand, Option<Predicate>);
 
-pub(in crate::http) fn parse_op(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
+pub(in crate::http) fn parse_op(db: Database, op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
     match op {
         Op::Get(GetOp { key, key64 }) => {
-            parse_key(key, key64, &format!("{place}.get")).map(|key| (KeyCommand::Get(key), None))
+            parse_key(db, key, key64, &format!("{place}.get")).map(|key| (KeyCommand::Get(key), None))
         }
         Op::Put(PutOp { key, key64, value, value64, ttl, condition }) => {
             let place = &format!("{place}.put");
             let put = KeyCommand::Put {
-                key: parse_key(key, key64, place)?,
+                key: parse_key(db, key, key64, place)?,
                 value: parse_value(value, value64, place)?,
                 ttl: ttl
                     .as_deref()
@@ -41,16 +41,16 @@ pub(in crate::http) fn parse_op(op: Op, place: &str) -> Result<ParsedOp, Box<Pro
         }
         Op::Delete(DeleteOp { key, key64, condition }) => {
             let place = &format!("{place}.delete");
-            let delete = KeyCommand::Delete(parse_key(key, key64, place)?);
+            let delete = KeyCommand::Delete(parse_key(db, key, key64, place)?);
             Ok((delete, parse_precondition(condition.as_ref(), place)?))
         }
-        Op::Incr(op) => parse_incr_op(op, &format!("{place}.incr")),
+        Op::Incr(op) => parse_incr_op(db, op, &format!("{place}.incr")),
     }
 }
 
-fn parse_incr_op(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
+fn parse_incr_op(db: Database, op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let IncrOp { key, key64, by, initial, min, max, ttl, renew_ttl, condition } = op;
-    let key = parse_key(key, key64, place)?;
+    let key = parse_key(db, key, key64, place)?;
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
     let increment =
@@ -59,6 +59,7 @@ fn parse_incr_op(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
 }
 
 pub(in crate::http) fn parse_key(
+    db: Database,
     text: Option<String>,
     base64: Option<String>,
     place: &str,
@@ -68,7 +69,7 @@ pub(in crate::http) fn parse_key(
         ErrorCode::BadKey.with_hint(format!("{place}: {detail}"), hint)
     };
     let bytes = parse_text_or_base64(text, base64, "key").map_err(refuse)?;
-    Key::try_from(bytes).map_err(|error| refuse(error.to_string()))
+    Key::try_from(bytes).map(|key| key.in_db(db)).map_err(|error| refuse(error.to_string()))
 }
 
 pub(in crate::http) fn parse_value(
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     fn parse_json_op(json: &str) -> Result<ParsedOp, Box<Problem>> {
-        parse_op(serde_json::from_str(json).expect("the shape is right"), "then[3]")
+        parse_op(Database::ZERO, serde_json::from_str(json).expect("the shape is right"), "then[3]")
     }
 
     fn test_key(bytes: &'static [u8]) -> Key {

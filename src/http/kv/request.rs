@@ -178,7 +178,7 @@ pub(super) fn parse_delete(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestP
     Ok(KeyRequestParams { operation: KeyOperation::Delete { key, condition }, timeout, route })
 }
 
-/// Reads the query; `key64` is known only where the path names no key.
+/// Reads the query; `db` is always known, and `key64` only where the path names no key.
 pub(super) fn parse_query<'a>(
     uri: &'a Uri,
     route: &str,
@@ -188,7 +188,7 @@ pub(super) fn parse_query<'a>(
         return Ok(QueryParams::default());
     }
     let key64: &[QueryParam] = if is_key_in_path(uri, route) { &[] } else { &[QueryParam::Key64] };
-    QueryParams::parse(uri, &[key64, known].concat())
+    QueryParams::parse(uri, &[&[QueryParam::Db], key64, known].concat())
 }
 
 /// Parses the consistency level, which is never silently weakened (decision 13).
@@ -271,7 +271,8 @@ pub(super) fn key_from_target(uri: &Uri, route: &str, query: &QueryParams<'_>) -
         Some(raw) => key_from_path(raw, route, uri)?,
         None => key_from_query(route, query)?,
     };
-    Key::try_from(bytes).map_err(|error| {
+    let db = query.db()?.unwrap_or_default();
+    Key::try_from(bytes).map(|key| key.in_db(db)).map_err(|error| {
         let hint = format!("send a key within the length limit: {route}/KEY");
         ErrorCode::BadKey.with_hint(error.to_string(), hint)
     })

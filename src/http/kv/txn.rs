@@ -9,7 +9,7 @@ use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Revision, Slot};
+use steadfast_codec::types::{Database, Revision, Slot};
 use steadfast_raft::node::api::{ForwardingMode, ResponseHeader};
 use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
@@ -30,6 +30,7 @@ const EXAMPLE: &str = "send {\"if\": [{\"key\": \"{a}1\", \"exists\": false}], \
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TxnParams {
+    pub(super) db: Database,
     pub(super) timeout: Duration,
     /// Whether to forward or redirect if another node leads.
     pub(super) route: ForwardingMode,
@@ -40,14 +41,14 @@ impl TxnParams {
         auth::check_origin(headers)?;
         body::require_json_type(headers, EXAMPLE)?;
         let route = request::parse_route_header(headers)?;
-        let query = QueryParams::parse(uri, &[QueryParam::Timeout])?;
+        let query = QueryParams::parse(uri, &[QueryParam::Db, QueryParam::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
-        Ok(Self { timeout, route })
+        Ok(Self { db: query.db()?.unwrap_or_default(), timeout, route })
     }
 }
 
-pub(super) fn parse_txn_body(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>> {
+pub(super) fn parse_txn_body(db: Database, bytes: &[u8]) -> Result<WriteRequest, Box<Problem>> {
     let asked: TxnRequest = body::parse_json_object(bytes, EXAMPLE)?;
     let items = asked.conditions.len() + asked.then.len() + asked.otherwise.len();
     if !(1..=limits::TRANSACTION_ITEMS_MAX).contains(&items) {
@@ -56,20 +57,20 @@ pub(super) fn parse_txn_body(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>>
         return Err(ErrorCode::TooManyItems.with_title("The transaction is empty or too long", detail, EXAMPLE));
     }
     let conditions = asked.conditions.into_iter().enumerate();
-    let checks = conditions.map(|(i, it)| parse_check(it, &format!("if[{i}]"))).collect::<Result<_, _>>();
+    let checks = conditions.map(|(i, it)| parse_check(db, it, &format!("if[{i}]"))).collect::<Result<_, _>>();
     let transaction = WriteRequest::transaction(
         checks?,
-        parse_txn_ops(asked.then, "then")?,
-        parse_txn_ops(asked.otherwise, "else")?,
+        parse_txn_ops(db, asked.then, "then")?,
+        parse_txn_ops(db, asked.otherwise, "else")?,
         limits::TRANSACTION_READ_BYTES_MAX,
     );
     check_single_slot(&transaction)?;
     Ok(transaction)
 }
 
-fn parse_check(condition: TxnCondition, place: &str) -> Result<Condition, Box<Problem>> {
+fn parse_check(db: Database, condition: TxnCondition, place: &str) -> Result<Condition, Box<Problem>> {
     let TxnCondition { key, key64, exists, revision, value, value64 } = condition;
-    let key = ops::parse_key(key, key64, place)?;
+    let key = ops::parse_key(db, key, key64, place)?;
     let has_value = value.is_some() || value64.is_some();
     let predicate = match (exists, revision, has_value) {
         (Some(false), None, false) => Predicate::Absent,
@@ -85,10 +86,10 @@ fn parse_check(condition: TxnCondition, place: &str) -> Result<Condition, Box<Pr
     Ok(Condition { key, predicate })
 }
 
-fn parse_txn_ops(operations: Vec<Op>, list: &str) -> Result<Vec<KeyCommand>, Box<Problem>> {
+fn parse_txn_ops(db: Database, operations: Vec<Op>, list: &str) -> Result<Vec<KeyCommand>, Box<Problem>> {
     let command = |(at, op): (usize, Op)| {
         let place = format!("{list}[{at}]");
-        let (command, None) = ops::parse_op(op, &place)? else {
+        let (command, None) = ops::parse_op(db, op, &place)? else {
             let detail = format!("{place}: an operation in a transaction cannot have its own condition");
             return Err(bad_condition_error(detail, "put it into the transaction's \"if\""));
         };
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     fn parse_transaction(json: &str) -> Result<WriteRequest, Box<Problem>> {
-        parse_txn_body(json.as_bytes())
+        parse_txn_body(Database::ZERO, json.as_bytes())
     }
 
     #[track_caller]

@@ -268,3 +268,23 @@ fn notifications_reveal_no_forbidden_key() {
         writer.expect_bytes(b">4\r\n$8\r\npmessage\r\n$1\r\n*\r\n$20\r\n__keyspace@0__:app:k").await;
     });
 }
+
+#[test]
+fn prefixes_apply_in_every_database_unless_the_role_lacks_select() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        admin.run_inline("ACL SETUSER zero on >secret ~* +@all -select").await;
+        let mut writer = RespTestClient::connect_and_log_in(&port, "writer").await;
+        let replies = writer.run_inline("SELECT 1\r\nSET app:k v\r\nSET other:k v").await;
+        assert!(replies.starts_with("+OK +OK -NOPERM"), "{replies}");
+        let mut zero = RespTestClient::connect_and_log_in(&port, "zero secret").await;
+        assert_eq!(zero.run_inline("SET k v").await, "+OK");
+        let script = "EVAL \"redis.call('SELECT', 1) return redis.call('GET', 'app:k')\" 0";
+        let in_1 = ["GET app:k", "KEYS *", "DBSIZE", "FLUSHDB"].map(|command| format!("SELECT 1\r\n{command}"));
+        for command in ["MOVE k 1", "COPY k k DB 1", script].into_iter().chain(in_1.iter().map(String::as_str)) {
+            let reply = zero.run_inline(command).await;
+            assert!(reply.contains("no permissions"), "{command}: {reply}");
+        }
+        assert_eq!(writer.run_inline("KEYS *").await, "*1 $5 app:k");
+    });
+}

@@ -29,6 +29,7 @@ use crate::memory::ClientMemoryPools;
 mod access;
 mod channels;
 mod commands;
+mod databases;
 mod keyspace;
 mod large_replies;
 mod large_requests;
@@ -393,9 +394,9 @@ fn a_bad_argument_fails_alone_in_a_transaction() {
         let executed = "*3 +OK -ERR value is not an integer or out of range $1 1";
         assert_eq!(replies, format!("+OK +QUEUED +QUEUED +QUEUED {executed}"));
         // Redis would run these: half of the transaction must not be applied instead.
-        for over_limit in [&format!("SET {} 2", "k".repeat(2_000)), "SETBIT a 10000000 1"] {
-            let replies = client.run_inline(&format!("MULTI\r\nDEL a\r\n{over_limit}\r\nEXEC\r\nGET a")).await;
-            assert!(replies.ends_with("previous errors. $1 1"), "{replies}");
+        for over_limit in [&encode_command(&["SET", &"k".repeat(70_000), "2"]), "SETBIT a 10000000 1\r\n"] {
+            let replies = client.run_encoded(&format!("MULTI\r\nDEL a\r\n{over_limit}EXEC\r\nGET a\r\n")).await;
+            assert!(replies.ends_with("previous errors.\r\n$1\r\n1\r\n"), "{replies}");
         }
     });
 }

@@ -38,6 +38,7 @@ enum TopLevelJsonArrayState {
 struct JsonImportRecord {
     key: Option<JsonScalarText>,
     key64: Option<String>,
+    db: u8,
     value: Option<JsonScalarText>,
     value64: Option<String>,
     ttl: Option<String>,
@@ -170,7 +171,7 @@ impl<R: BufRead> JsonRecordStreamReader<R> {
 impl JsonImportRecord {
     /// Returns `None` for an object that is not a key.
     fn into_export_line(self) -> Result<Option<Line>, String> {
-        let Self { key, key64, value, value64, ttl, ttl_ms, expires_at_ms, .. } = self;
+        let Self { key, key64, db, value, value64, ttl, ttl_ms, expires_at_ms, .. } = self;
         let is_mark = self.cursor.is_some() || self.end.is_some();
         if is_mark && key.is_none() && key64.is_none() {
             return Ok(None);
@@ -178,7 +179,7 @@ impl JsonImportRecord {
         let ttl = ttl.map(|ttl| parse_ms(&ttl)).transpose().map_err(|error| error.to_string())?;
         let (key, value) = (key.map(|text| text.0), value.map(|text| text.0));
         let ttl_ms = ttl_ms.or(ttl);
-        Ok(Some(Line { key, key64, value, value64, ttl_ms, expires_at_ms, ..Line::default() }))
+        Ok(Some(Line { key, key64, db, value, value64, ttl_ms, expires_at_ms, ..Line::default() }))
     }
 }
 

@@ -27,7 +27,7 @@ use super::redis::rdb::RdbImportSource;
 use super::redis::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::{FORMAT, Line, Manifest};
 use crate::api::key::from_key64;
-use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::api::{LONG_KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::command::error::CliError;
 use crate::command::export::{is_continuation_line, is_first_line_of_key};
 use crate::command::text;
@@ -292,6 +292,7 @@ fn blank_export_header_line() -> Line {
         at_ms: 0,
         staleness_ms: None,
         prefix64: None,
+        db: None,
     };
     Line { export: Some(manifest), ..Line::default() }
 }
@@ -327,12 +328,13 @@ fn validate_key_line(line: &Line) -> Result<(), String> {
         (None, None) => Err(format!("it has no {what}")),
         (Some(_), Some(_)) => Err(format!("it has both {what} and {what}64")),
     };
-    match length("key", line.key.as_ref(), line.key64.as_ref())? {
-        0 => return Err("its key is empty".to_owned()),
-        bytes if KEY_BYTES_MAX < bytes => {
-            return Err(format!("its key has {bytes} bytes; a key has at most {KEY_BYTES_MAX}"));
-        }
-        _ => {}
+    let bytes = length("key", line.key.as_ref(), line.key64.as_ref())?;
+    if bytes == 0 {
+        // In a file that is no export, it is more likely a missing cell than Redis's empty key.
+        return Err("its key is empty".to_owned());
+    }
+    if LONG_KEY_BYTES_MAX < bytes {
+        return Err(format!("its key has {bytes} bytes; a key has at most {LONG_KEY_BYTES_MAX}"));
     }
     let bytes = length("value", line.value.as_ref(), line.value64.as_ref())?;
     if VALUE_BYTES_MAX < bytes {

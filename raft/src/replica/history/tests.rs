@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{Key, Revision};
+use steadfast_codec::types::{Database, Key, Revision};
 
 use super::page::EFFECTS;
 use super::*;
@@ -78,4 +78,15 @@ fn corrupt_watch_history_page_never_panics() {
             }
         }
     }
+}
+
+#[test]
+fn events_of_the_longest_keys_keep_their_database_and_fit_into_frames() {
+    let key = Key::new(Database::new(3).unwrap(), vec![7; limits::LONG_KEY_BYTES_MAX].into()).unwrap();
+    let event = KeyEvent { key, ..sample_event(0) };
+    let history = ShardEventHistory::new(WatchEventCursor::default(), limits::HISTORY_BYTES_MAX);
+    history.append_entry_events(0, &vec![event.clone(); limits::HISTORY_CHUNK_EVENTS_MAX]);
+    let bytes = history.read_page(WatchEventCursor::default(), &[7]).encode();
+    assert!(bytes.len() < limits::FRAME_BYTES_MAX);
+    assert!(WatchEventPage::decode(bytes).unwrap().pop() == Some(event));
 }

@@ -123,7 +123,7 @@ impl Node {
         after: Option<&str>,
         deadline: Instant,
     ) -> Result<PrefixWatch, OpenWatchError> {
-        self.authorize_watch(&prefix).map_err(RequestRefusal::from)?;
+        self.authorize_watch(db, &prefix).map_err(RequestRefusal::from)?;
         let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         let mut watch = PrefixWatch::open(&self.inner.feed, &shards, prefix, deadline).await?;
         if let Some(after) = after {
@@ -132,8 +132,9 @@ impl Node {
         Ok(PrefixWatch { db: Some(db), client: Some(self.clone()), ..watch })
     }
 
-    fn authorize_watch(&self, prefix: &[u8]) -> Result<(), AccessDenied> {
-        self.authorize(|rights| rights.permitted_subprefixes(&CommandPermission::WATCH, prefix).map(drop)).map(drop)
+    fn authorize_watch(&self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
+        self.authorize(|rights| rights.in_db(db).permitted_subprefixes(&CommandPermission::WATCH, prefix).map(drop))
+            .map(drop)
     }
 }
 
@@ -169,7 +170,7 @@ impl PrefixWatch {
 
     /// Fails once its client may watch none of these keys. It then yields nothing, and its position stays.
     pub fn authorize(&self) -> Result<(), AccessDenied> {
-        self.client.as_ref().map_or(Ok(()), |node| node.authorize_watch(&self.prefix))
+        self.client.as_ref().map_or(Ok(()), |node| node.authorize_watch(self.db.unwrap_or_default(), &self.prefix))
     }
 
     /// Returns the position right after the last item.
@@ -196,6 +197,7 @@ impl PrefixWatch {
     pub fn next_buffered(&mut self) -> Option<WatchEventOrGap> {
         let rights = self.client.as_ref().map_or(Ok(None), Node::caller_rights_if_restricted).ok()?;
         let Some(rights) = rights else { return self.pop_item() };
+        let rights = rights.in_db(self.db.unwrap_or_default());
         rights.permitted_subprefixes(&CommandPermission::WATCH, &self.prefix).ok()?;
         std::iter::from_fn(|| self.pop_item()).find(|item| match item {
             WatchEventOrGap::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),

@@ -2,6 +2,7 @@
 
 use steadfast_codec::types::Key;
 
+use super::key::rename::destination_key;
 use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
@@ -27,13 +28,19 @@ impl CommandPermission {
 impl UserRights {
     /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
     pub fn check_call(&self, call: &RedisCall) -> Result<(), AccessDenied> {
-        self.check_access(&CommandPermission::for_command(call.operation), call.keys())
+        let permission = CommandPermission::for_command(call.operation);
+        self.in_db(call.db).check_access(&permission, call.keys())?;
+        destination_key(call).map_or(Ok(()), |key| self.check_key(&permission, &key))
+    }
+
+    pub fn check_key(&self, permission: &CommandPermission, key: &Key) -> Result<(), AccessDenied> {
+        self.in_db(key.db()).check_access(permission, [key.as_bytes()])
     }
 
     /// Checks all that a request may do, whichever way a transaction goes. Only its conditions count as reads: that of
     /// a single command is part of the write, and `WATCH` was checked when it read.
     pub fn check_request(&self, request: &WriteRequest) -> Result<(), AccessDenied> {
-        let check = |permission, key: &Key| self.check_access(&permission, [key.as_bytes()]);
+        let check = |permission, key: &Key| self.check_key(&permission, key);
         if let SingleTxnOrBatchMode::Transaction { .. } = request.mode {
             request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }

@@ -298,11 +298,10 @@ impl ScriptScratchKeyspace {
     fn check_permission(&self, name: &[u8], args: &[Bytes]) -> Result<(), AccessDenied> {
         let Some(rights) = &self.rights else { return Ok(()) };
         if let Some(command) = KeyspaceCommand::by_name(name) {
-            return command.check_rights(rights);
+            return command.check_rights(&rights.in_db(self.db));
         }
-        if let Some((number, operation)) = CommandSpec::by_name(name) {
-            return rights
-                .check_access(&CommandPermission::for_command(number), operation.key_args(args).map(|key| &key[..]));
+        if let Some((operation, _)) = CommandSpec::by_name(name) {
+            return rights.check_call(&RedisCall { operation, db: self.db, args: args.to_vec() });
         }
         let publishes = ["PUBLISH", "SPUBLISH"].into_iter().find(|it| name.eq_ignore_ascii_case(it.as_bytes()));
         let channel = args.first().map(|channel| &channel[..]);
@@ -354,13 +353,14 @@ impl ScriptScratchKeyspace {
         if !command.accepts_arg_count(args.len()) {
             return Err(WRONG_ARITY.into());
         }
-        self.rights.iter().try_for_each(|rights| command.check_rights(rights))?;
+        let rights = self.rights.as_ref().map(|rights| rights.in_db(self.db).into_owned());
+        rights.iter().try_for_each(|rights| command.check_rights(rights))?;
         let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
         if !has_all_keys && command != KeyspaceCommand::Info {
             return Err(SEVERAL_SHARDS);
         }
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
-        let request = KeyspaceRequest { view: self.view(), db: self.db, rights: self.rights.as_ref(), args };
+        let request = KeyspaceRequest { view: self.view(), db: self.db, rights: rights.as_ref(), args };
         match command {
             KeyspaceCommand::DbSize => Ok(RedisReply::from_count(request.view.len(self.db))),
             KeyspaceCommand::RandomKey => Ok(request.random_key()),

@@ -5,6 +5,7 @@
 mod batches;
 mod codec;
 mod content;
+mod databases;
 mod events;
 mod eviction;
 mod namespaces;

@@ -124,7 +124,7 @@ fn scripts_cannot_catch_limit_errors() {
     let calls = commands.map(|it| format!("redis.pcall('{}')", it.replace(' ', "', '")));
     let others = [
         "redis.pcall('lrange', 'list', 0, -1)",
-        "redis.pcall('set', ('k'):rep(2000), 1)",
+        "redis.pcall('set', ('k'):rep(300000), 1)",
         "redis.pcall('set', 'k', ('v'):rep(2e6))",
         "pcall(redis.call, 'append', 'long', 'x')",
         "xpcall(function() redis.call('append', 'long', 'x') end, tostring)",

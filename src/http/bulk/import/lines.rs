@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits::{self, RequestLimits};
-use steadfast_codec::types::{Key, Revision, TtlMs, Value, ValueTooLong};
+use steadfast_codec::types::{Database, Key, Revision, TtlMs, Value, ValueTooLong};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
@@ -197,7 +197,8 @@ impl ImportExpiry {
     }
 }
 
-pub(super) fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
+/// Parses a line. Its key is in `default_db` unless it names another.
+pub(super) fn parse_line(text: &[u8], default_db: Database) -> Result<ImportLine, Box<Problem>> {
     // Concatenated files may each start with a byte order mark.
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     // Derived deserializers also accept arrays for structs.
@@ -214,6 +215,7 @@ pub(super) fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
         RawImportLine {
             key,
             key64,
+            db,
             value,
             value64,
             kind,
@@ -230,7 +232,7 @@ pub(super) fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
                 (Some(ms @ 1..=limits::TTL_MS_MAX), None) => ImportExpiry::After(TtlMs(ms)),
                 (Some(ms), None) => return Err(bad_line_error(format!("ttl_ms cannot be {ms}"))),
             };
-            let key = ops::parse_key(key, key64, "")?;
+            let key = parse_key(db, default_db, key, key64)?;
             let content = match (kind, items) {
                 (None, None) if !more => ImportContent::Value(ops::parse_value(value, value64, "")?),
                 (Some(kind), Some(items)) if value.is_none() && value64.is_none() => {
@@ -247,6 +249,14 @@ pub(super) fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
             Ok(ImportLine::Put(ImportRecord { key, content, expiry }))
         }
     }
+}
+
+/// Unlike other requests, an import takes every key that the Redis port can store.
+fn parse_key(db: u8, default_db: Database, text: Option<String>, base64: Option<String>) -> Result<Key, Box<Problem>> {
+    let db = if db == 0 { Some(default_db) } else { Database::new(db) };
+    let db = db.ok_or_else(|| bad_line_error(format!("db must be below {}", Database::COUNT)))?;
+    let refuse = |detail: String| ErrorCode::BadKey.with_hint(detail, "send \"key\", or \"key64\" with its base64url");
+    Key::new(db, ops::parse_text_or_base64(text, base64, "key").map_err(refuse)?).map_err(|why| refuse(why.to_string()))
 }
 
 /// Parses a manifest, cursor or end line, which must have no other fields.

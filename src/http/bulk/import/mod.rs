@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, NodeId};
+use steadfast_codec::types::{Database, Key, KeyError, NodeId};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::WriteResult;
@@ -59,6 +59,8 @@ enum ImportAction {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ImportParams {
+    /// The database of lines that name none.
+    db: Database,
     /// The number of the first line of the body.
     first_line: u64,
     /// Whether existing keys are left unchanged.
@@ -146,7 +148,8 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_proxy_route_mode(headers)?;
-    let query = QueryParams::parse(uri, &[QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout])?;
+    let query =
+        QueryParams::parse(uri, &[QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout])?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
     let first_line = match query.get(QueryParam::FirstLine) {
@@ -159,7 +162,7 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
             }
         },
     };
-    Ok(ImportParams { first_line, if_absent, timeout })
+    Ok(ImportParams { db: query.db()?.unwrap_or_default(), first_line, if_absent, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
@@ -208,7 +211,7 @@ impl ImportJob<'_> {
             };
             let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
-            let line = lines::parse_line(&text)?;
+            let line = lines::parse_line(&text, self.params.db)?;
             line.check_size(self.node, self.node.request_limits_for(text.len(), deadline).await)?;
             let taken = self.validate_line_into_action(line)?;
             self.lines_read += 1;
@@ -231,6 +234,11 @@ impl ImportJob<'_> {
         let first = self.lines_read == 0;
         if self.done.ended && line != ImportLine::Blank {
             return Err(bad_line_error("there is data after the end marker".to_owned()));
+        }
+        if let ImportLine::Put(ImportRecord { key, .. }) | ImportLine::MoreItems(key, _) = &line {
+            let refuse =
+                |why: KeyError| ErrorCode::BadKey.with_hint(why.to_string(), "raise that setting on this node");
+            self.node.check_key_size(key.as_bytes()).map_err(refuse)?;
         }
         match line {
             ImportLine::Manifest(manifest) if first => match manifest.unreadable() {
@@ -428,6 +436,10 @@ async fn store_key(
     deadline: Instant,
 ) -> Result<ImportLineOutcome, ImportStoreError> {
     let ImportWinningLineForKey { put: ImportRecord { key, content, expiry }, more, .. } = latest;
+    if key.is_extended() {
+        let checked = node.check_extended_keys_supported(deadline).await;
+        checked.map_err(|error| ImportStoreError::from_request_error(&error, node, false))?;
+    }
     let value = match content {
         ImportContent::Value(value) => value,
         ImportContent::Items(items) => {
@@ -461,7 +473,7 @@ mod tests {
     use futures_util::stream;
     use steadfast_codec::types::{TtlMs, Value};
 
-    use super::lines::{ImportExpiry, parse_line};
+    use super::lines::ImportExpiry;
     use tokio::time::sleep;
 
     use super::*;
@@ -481,12 +493,13 @@ mod tests {
             assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
             let more = r#"{"key": "gone", "type": "set", "items": ["2"], "more": true}"#;
             send("/v1/import?first_line=2", more).await.unwrap();
-            let keys = node
-                .count_keys(steadfast_codec::types::Database::ZERO, Instant::now() + limits::TIMEOUT_MAX)
-                .await
-                .unwrap();
+            let keys = node.count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
             assert_eq!(keys, 1, "nothing is left of a collection whose first items are gone");
         });
+    }
+
+    fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
+        lines::parse_line(text, Database::ZERO)
     }
 
     fn parse_record(text: &str) -> ImportRecord {
@@ -546,10 +559,10 @@ mod tests {
         assert_line_refused(r#"{"key": "a", "value": "1", "end": {"keys": 1}}"#, "bad-line", "conflicting fields");
         assert_line_refused(r#"{"key": "a"}"#, "bad-value", "value is missing");
         assert_line_refused(r#"{"value": "a"}"#, "bad-key", "key is missing");
-        assert_line_refused(r#"{"key": "", "value": "a"}"#, "bad-key", "empty");
+        assert_line_refused(r#"{"key": "a", "db": 16, "value": "a"}"#, "bad-line", "db must be");
         assert_line_refused(r#"{"key64": "+", "value": "a"}"#, "bad-key", "base64url");
-        let long = format!(r#"{{"key": "{}", "value": ""}}"#, "k".repeat(1_025));
-        assert_line_refused(&long, "bad-key", "1025 bytes");
+        let long = format!(r#"{{"key": "{}", "value": ""}}"#, "k".repeat(300_000));
+        assert_line_refused(&long, "bad-key", "300000 bytes");
         let large = format!(r#"{{"key": "k", "value": "{}"}}"#, "v".repeat((1 << 20) + 1));
         assert_line_refused(&large, "too-large", "1048577 bytes");
     }
@@ -572,7 +585,8 @@ mod tests {
         };
         let code = |read: Result<ImportParams, Box<Problem>>| read.expect_err("bad input").code;
         let good = read("/v1/import?first_line=7&if_absent=true&timeout=5s", NDJSON);
-        let expected = ImportParams { first_line: 7, if_absent: true, timeout: Duration::from_secs(5) };
+        let expected =
+            ImportParams { db: Database::ZERO, first_line: 7, if_absent: true, timeout: Duration::from_secs(5) };
         assert_eq!(good, Ok(expected));
         assert!(read("/v1/import", "Application/X-NDJSON; charset=utf-8").is_ok());
         assert_eq!(code(read("/v1/import", "application/json")), "not-ndjson");
