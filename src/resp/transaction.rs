@@ -189,7 +189,7 @@ impl MultiState {
             if self.watched.iter().any(|watched| watched.key == key) {
                 continue;
             }
-            let has_room = key.as_bytes().len() + WATCHED_ENTRY_BYTES <= self.calls_bytes_max();
+            let has_room = key.as_bytes().len() + WATCHED_ENTRY_BYTES <= self.calls_bytes_max(&port.node);
             if self.watched.len() == limits::TRANSACTION_ITEMS_MAX || !has_room {
                 return Err("too many keys are watched".into());
             }

@@ -12,8 +12,12 @@ const LIMITS: RequestLimits = RequestLimits {
 
 fn with_client(shards: u32, limits: RequestLimits, test: impl AsyncFnOnce(RespTestClient)) {
     with_request_limits(shards, limits, async |node| {
-        let settings =
-            RedisPortSettings { cluster: None, files: None, memory: &ClientMemoryPools::new(Some(256 << 20)) };
+        let settings = RedisPortSettings {
+            cluster: None,
+            timeout: RedisTimeout::default(),
+            files: None,
+            memory: &ClientMemoryPools::new(Some(256 << 20)),
+        };
         let port = RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings);
         test(RespTestClient::connect(&Arc::new(port))).await;
     });

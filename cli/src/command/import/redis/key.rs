@@ -3,7 +3,6 @@
 use steadfast_rdb::TruncatedBytesWithFullLength;
 
 use super::VALUE_BYTES_MAX;
-use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::output::skipped::SkippedImportKeys;
