@@ -302,6 +302,23 @@ mod tests {
     }
 
     #[test]
+    fn a_large_value_is_listed_on_a_page_of_its_own() {
+        crate::http::fixture::run_test_on_in_memory_http(1, async |http| {
+            for (key, bytes) in [("a", 1), ("b", 1_100_000), ("c", 1)] {
+                http.request_text("admin", &format!("PUT /v1/kv/list/{key}"), &"v".repeat(bytes)).await;
+            }
+            let (mut pages, mut cursor) = (Vec::new(), Some(String::new()));
+            while let Some(from) = cursor {
+                let page = http.request_text("admin", &format!("GET /v1/kv?prefix=list/&values=true{from}"), "").await;
+                let page: ListAnswer = serde_json::from_str(&page).expect("a page");
+                pages.push(page.items.iter().map(|it| it.value.as_ref().map(String::len)).collect::<Vec<_>>());
+                cursor = page.cursor.map(|cursor| format!("&cursor={cursor}"));
+            }
+            assert_eq!(pages, [[Some(1)], [Some(1_100_000)], [Some(1)]]);
+        });
+    }
+
+    #[test]
     fn full_key_listing_page_has_a_cursor_at_its_last_key() {
         // Each takes six bytes in JSON.
         let value = || Some(vec![1; 1 << 20]);

@@ -31,6 +31,8 @@ use crate::replica::read::paged::PagedQuery;
 
 /// Most writes of a node that run with the higher limit at the same time.
 const LARGE_WRITES_MAX: usize = 2;
+/// The first attempt may have used up the time, if the request had to be uploaded.
+const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
 /// Pause between checks whether clients have read enough.
 const UNREAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -104,7 +106,7 @@ impl Node {
         batch: &mut WriteRequest,
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let turns = &self.inner.large_replies;
+        let (turns, deadline) = (&self.inner.large_replies, deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN));
         let turn = timeout_at(deadline, async {
             let turn = turns.writes.acquire().await.expect("it is never closed");
             while limits::LARGE_REPLY_BYTES_MAX / 2 < turns.unread_bytes.load(Relaxed) {
@@ -116,7 +118,10 @@ impl Node {
             RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::LargeReplies });
         let _turn = turn.await.or(Err(overloaded))?;
         if let SingleTxnOrBatchMode::Batch(options) = &mut batch.mode {
-            options.output_bytes_max = u32::try_from(limits::LARGE_REPLY_BYTES_MAX).expect("some MiB");
+            // Whatever could be pushed can be popped.
+            let bytes_max =
+                limits::LARGE_REPLY_BYTES_MAX.max(self.request_limits().value_bytes_max + limits::REPLY_BYTES_MAX);
+            options.output_bytes_max = u32::try_from(bytes_max).expect("some MiB");
         }
         self.write(batch, deadline).await
     }

@@ -12,10 +12,11 @@ use crate::entry::call::RedisReply;
 use crate::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode};
 use crate::failure::Failure;
 use crate::limit;
-use crate::values::sequence::COPIED_BYTES_MAX;
 
 /// Estimated memory of a part of a reply, or of an item being visited, besides its bytes.
 const PART_MEMORY_BYTES: usize = 64;
+/// A reply shares longer strings with the data.
+const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

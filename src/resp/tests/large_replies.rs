@@ -78,6 +78,21 @@ fn writes_and_scripts_return_large_replies_and_run_once() {
 }
 
 #[test]
+fn a_large_value_is_returned_by_reads_writes_and_blocking_commands() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let value = "\0".repeat(4 * MIB) + "v";
+        let copy =
+            "redis.call('RPUSH', 'l', redis.call('GET', 'a')) redis.call('XADD', 'x', 1, 'f', redis.call('GET', 'a'))";
+        client.run_inline(&format!("SETRANGE a {} v\r\nEVAL \"{copy}\" 1 a", 4 * MIB)).await;
+        for command in ["GET a", "GETDEL a", "BLPOP l 1", "XREAD STREAMS x 0", "XREAD BLOCK 1 STREAMS x 0"] {
+            let reply = client.run_encoded(&format!("{command}\r\n")).await;
+            assert!(reply.ends_with(&bulk(&value)), "{command}: {reply:.200}");
+        }
+    });
+}
+
+#[test]
 fn writes_with_large_replies_are_refused_while_others_stay_unread() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);

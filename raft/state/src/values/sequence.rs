@@ -36,7 +36,7 @@ pub(crate) const LEAF_BYTES: usize = 2 << 10;
 pub(crate) const FANOUT: usize = 64;
 const OFFSET_BYTES: usize = 4;
 /// Longest piece of a leaf that is copied for a reply. A longer one is shared: it pins the leaf.
-pub(crate) const COPIED_BYTES_MAX: usize = 1 << 10;
+const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// Entries read at once when iterating backwards.
 const REVERSE_BATCH_LEN: usize = 128;
