@@ -189,7 +189,7 @@ impl Node {
     /// Lists the keys that match a pattern, those of a shard as of one instant: all, or without forwarding those led
     /// here.
     pub async fn stream_keys(&self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
-        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, literal_prefix(&pattern));
+        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
         let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
         let shards =
             self.all_or_locally_led_shards().map_err(|why| CollectionViewError::Unavailable(why.to_string()))?;
