@@ -4,12 +4,16 @@ import sys
 from datetime import timedelta
 from pathlib import Path
 
+import redis.backoff
+import redis.retry
 from checks import SENTINELS, URL, append, eventually, expect, large_text, produce, run
 from rq import Queue, Retry, Worker
 from rq.cli.helpers import get_redis_from_config
 
 if SENTINELS:
-    SENTINEL = {"INSTANCES": SENTINELS, "MASTER_NAME": "mymaster"}
+    # Without retries, a busy worker exits as soon as its connection breaks.
+    retry = redis.retry.Retry(redis.backoff.ConstantBackoff(0.5), 20)
+    SENTINEL = {"INSTANCES": SENTINELS, "MASTER_NAME": "mymaster", "CONNECTION_KWARGS": {"retry": retry}}
 else:
     REDIS_URL = URL
 queue = Queue(connection=get_redis_from_config(globals()))
