@@ -316,8 +316,8 @@ fn malformed_snapshots_are_refused() {
     let future = "0000000000000004 00 0001 62 00000000";
     let (found, applied) = (Revision(4), Revision(3));
     assert_load_error(&small_snapshot_with(two, &[future]), StateLoadError::FutureRevision { found, applied });
-    let long = "0000000000000001 00 0001 62 00100001";
-    let value = DecodeError::TooLarge { what: "value", found: 0x10_0001, max: 0x10_0000 };
+    let long = "0000000000000001 00 0001 62 10000001";
+    let value = DecodeError::TooLarge { what: "value", found: 0x1000_0001, max: 0x1000_0000 };
     assert_load_error(&small_snapshot_with(two, &[long]), value.into());
 }
 

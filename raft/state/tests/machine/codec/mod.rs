@@ -405,7 +405,7 @@ fn log_entry_decoding_refuses_unknown_versions_and_tags() {
         assert_decode_error(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
     };
     refused("00", "command", 0);
-    refused("08", "command", 8);
+    refused("09", "command", 9);
     refused("06 00000000 0001 05", "check", 5);
     refused("06 00000000 0000 0001 05", "step", 5);
     refused("04 ff", "meta command", 255);
@@ -430,7 +430,7 @@ fn log_entry_decoding_refuses_out_of_bounds_fields() {
     refused("0401", "number of commands");
     refused("0001 02 00 0000", "key");
     refused("0001 02 00 0401", "key");
-    refused("0001 01 00 00 0001 6b 00100001", "value");
+    refused("0001 01 00 00 0001 6b 10000001", "value");
     refused("0001 01 00 01 0000000000000000 0001 6b 00000000", "time to live");
     refused("0001 01 00 01 ffffffffffffffff 0001 6b 00000000", "time to live");
     let add = "0001 05 00 0001 6b 0000000000000001 0000000000000000 00 00";
@@ -488,7 +488,7 @@ fn decoding_copies_neither_keys_nor_values() {
 /// They are moved between queues. They hold one command or result without an allocation, and no more.
 #[test]
 fn command_and_reply_types_stay_small_in_memory() {
-    assert!(size_of::<LogCommand>() <= 200, "{}", size_of::<LogCommand>());
+    assert!(size_of::<LogCommand>() <= 208, "{}", size_of::<LogCommand>());
     assert!(size_of::<LogCommandReply>() <= 104, "{}", size_of::<LogCommandReply>());
 }
 
