@@ -191,7 +191,7 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "value_bytes_max",
         "32MiB, at most half of `request_bytes_max`",
         "bytes",
-        "[longest](limits.md#large-requests) string, collection item, stream entry or message; 1MiB to 256MiB",
+        "[longest](reference/limits.md#large-requests) string, collection item, stream entry or message; 1MiB to 256MiB",
     ),
     setting_without_flag(
         "request_bytes_max",
