@@ -191,7 +191,9 @@ impl ResponseValueBudget {
     }
 
     fn try_take(&self, bytes: usize) -> bool {
-        let left = self.left.load(Relaxed).checked_sub(bytes);
+        // A value over the limit can still be read alone.
+        let alone = || self.reservation.has_room_for_only(bytes).then_some(0);
+        let left = self.left.load(Relaxed).checked_sub(bytes).or_else(alone);
         let Some(left) = left.filter(|_| self.reservation.try_reserve(bytes)) else { return false };
         self.left.store(left, Relaxed);
         true
@@ -399,5 +401,15 @@ mod tests {
         assert!(!values.try_take(5));
         assert!(values.try_take(4));
         assert!(!values.try_take(1) && values.is_exhausted());
+    }
+
+    #[test]
+    fn a_value_over_the_limit_is_returned_alone_while_there_is_memory() {
+        let capacity = HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(Some(256 << 20)));
+        let [first, second] = [(); 2].map(|()| ResponseValueBudget::new(capacity.responses.new_empty_reservation()));
+        assert!(first.try_take(32 << 20) && !first.try_take(1));
+        assert!(!second.try_take(32 << 20));
+        drop(first);
+        assert!(second.try_take(32 << 20));
     }
 }

@@ -96,6 +96,11 @@ impl ResponseReservation {
         u32::try_from(self.bytes.load(Relaxed)).expect("a few MiB")
     }
 
+    /// Whether it is empty, and the budget has room for one response of this size.
+    pub(crate) fn has_room_for_only(&self, bytes: usize) -> bool {
+        self.bytes.load(Relaxed) == 0 && self.budget.has_capacity_for(bytes)
+    }
+
     /// Reserves memory for a value. The first always succeeds.
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
         let is_first = self.bytes.load(Relaxed) == 0;
