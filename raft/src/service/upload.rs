@@ -22,6 +22,8 @@ use crate::sys::runtime;
 const STAGED_REQUESTS_MAX: usize = 2;
 /// Pause before asking a shard for room again.
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Time that a commit gets for each argument, besides the request's timeout: a million take seconds to apply.
+const COMMIT_TIME_PER_ARG: Duration = Duration::from_micros(10);
 /// Longest wait for a discard. What it misses expires.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -83,8 +85,10 @@ impl Node {
         let Some((_permit, encoded)) = staged else { return self.send_write(request, deadline).await };
         let slot = request.slot().expect("a client's write concerns a key");
         let upload = Upload { id: runtime::task_rng().random(), slot };
+        let args = u32::try_from(request.calls().map(|call| call.args.len()).sum::<usize>());
+        let commit_timeout = timeout + COMMIT_TIME_PER_ARG * args.expect("a request is bounded");
         let result = match self.send_pieces(upload, encoded, timeout).await {
-            Ok(()) => self.send_write(&upload.commit(request), Instant::now() + timeout).await,
+            Ok(()) => self.send_write(&upload.commit(request), Instant::now() + commit_timeout).await,
             Err(error) => Err(error),
         };
         if result.is_err() || request.has_scripts() {
