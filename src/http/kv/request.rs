@@ -432,7 +432,7 @@ mod tests {
         assert_eq!(
             problem.hint.as_deref(),
             Some(
-                "this request takes consistency, lease, max_staleness, min_revision, on_miss, \
+                "this request takes db, consistency, lease, max_staleness, min_revision, on_miss, \
                  stale_if_error, stale_while_revalidate, timeout, wait"
             )
         );

@@ -279,7 +279,10 @@ pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) 
         ('-', _, Some(RequiredAccess::Login)) if ["acl", "client", "config"].contains(&&*name) => {
             format!("only administrators change anything by {name}, and every user may run the rest of it")
         }
-        ('-', _, Some(RequiredAccess::Nothing | RequiredAccess::Login)) => format!("every user may run {name}"),
+        // `SELECT` still succeeds, but the role then applies only in database 0.
+        ('-', _, Some(RequiredAccess::Nothing | RequiredAccess::Login)) if name != "select" => {
+            format!("every user may run {name}")
+        }
         _ => return Ok(format!("{sign}{name}")),
     };
     Err(AclChangeError::Invalid(why))

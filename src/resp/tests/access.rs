@@ -273,7 +273,7 @@ fn notifications_reveal_no_forbidden_key() {
 fn prefixes_apply_in_every_database_unless_the_role_lacks_select() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
-        admin.run_inline("ACL SETUSER zero on >secret ~* +@all -select").await;
+        assert_eq!(admin.run_inline("ACL SETUSER zero on >secret ~* +@all -select").await, "+OK");
         let mut writer = RespTestClient::connect_and_log_in(&port, "writer").await;
         let replies = writer.run_inline("SELECT 1\r\nSET app:k v\r\nSET other:k v").await;
         assert!(replies.starts_with("+OK +OK -NOPERM"), "{replies}");
