@@ -104,6 +104,8 @@ pub(crate) struct Attempt<'a> {
     pub(super) leader_hint: Option<NodeId>,
     /// How many attempts came before.
     pub(super) tries: usize,
+    /// When the first of them began.
+    pub(super) started: Instant,
     pub(super) deadline: Instant,
 }
 

@@ -139,9 +139,13 @@ impl RequestRouter {
         let tagged = TaggedWrite { shard, tag: TermTag { term: sent_after.term, tag: pending.tag }, request };
         let attempt = Attempt { leader_hint: Some(sent_after.term.leader.node()), ..attempt };
         let doubt = match self.attempt(&tagged, attempt).await {
-            Err(ServeAttemptError::Failed(RequestError::Unknown(doubt))) if Instant::now() < deadline => doubt,
+            Err(ServeAttemptError::Failed(RequestError::Unknown(doubt))) => doubt,
             result => return result,
         };
+        let deadline = self.ctx.stalls.extend(attempt.started, deadline);
+        if deadline <= Instant::now() {
+            return Err(doubt.into());
+        }
         if Mutant::BlindResend.is_enabled() {
             return Err(ServeAttemptError::Retry(None));
         }

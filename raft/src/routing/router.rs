@@ -57,14 +57,14 @@ impl RequestRouter {
         &self,
         request: &R,
         route: ForwardingMode,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<R::Response, RequestError> {
         let started = Instant::now();
         let (mut told, mut tries, mut pause) = (None, 0, RETRY_BACKOFF_MIN);
         let mut full = DiskFullLeaders::default();
         loop {
             let target = self.resolve_target(request.destination());
-            let attempt = Attempt { target: &target, route, leader_hint: told, tries, deadline };
+            let attempt = Attempt { target: &target, route, leader_hint: told, tries, started, deadline };
             let leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
                 Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_read_only() => {
@@ -79,6 +79,7 @@ impl RequestRouter {
                 Err(ServeAttemptError::Failed(error)) => return Err(self.record_memory_refusal(error)),
                 Err(ServeAttemptError::Retry(leader)) => leader,
             };
+            deadline = self.ctx.stalls.extend(started, deadline);
             let now = Instant::now();
             if deadline <= now {
                 return Err(RequestError::NotApplied(self.deadline_refusal(&target, started)));
@@ -176,7 +177,7 @@ impl RequestRouter {
             }
         };
         let (group, node) = destination.ok_or(ServeAttemptError::Retry(None))?;
-        self.forward_to_node(target, group, node, request, deadline).await
+        self.forward_to_node(group, node, request, attempt).await
     }
 
     /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
@@ -227,11 +228,10 @@ impl RequestRouter {
 
     async fn forward_to_node<R: ShardRequest>(
         &self,
-        target: &ResolvedShardAndLocalReplica,
         group: GroupId,
         node: NodeId,
         request: &R,
-        deadline: Instant,
+        Attempt { target, deadline, .. }: Attempt<'_>,
     ) -> AttemptResult<R::Response> {
         let started = Instant::now();
         let left = deadline.saturating_duration_since(started);

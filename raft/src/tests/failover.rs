@@ -41,7 +41,7 @@ async fn assert_counts_once(host: &SimHost, fault: impl Future<Output = ()>) {
         let mut sums = Vec::new();
         sleep(Duration::from_millis(3 * number)).await;
         while Instant::now() < end {
-            let reply = call(host, if number % 2 == 0 { &["INCR", "count"] } else { &script }).await;
+            let reply = call(host, if number.is_multiple_of(2) { &["INCR", "count"] } else { &script }).await;
             sums.push(match (number % 2, reply.expect("a failover is a pause")) {
                 (0, sum) => sum,
                 (_, RedisReply::List(mut list)) => list.remove(0),
@@ -60,9 +60,8 @@ async fn assert_counts_once(host: &SimHost, fault: impl Future<Output = ()>) {
 }
 
 /// Runs a fault at several moments of a write's way, for a node with a replica and for one without.
-fn assert_fault_is_a_pause(fault: impl AsyncFn(&[SimHost], &SimNetwork, usize, usize)) {
+fn assert_fault_is_a_pause(fault: impl AsyncFn(&[SimHost], &SimNetwork, usize, usize) + Copy) {
     for (count, after_ms) in [(3, 12), (3, 26), (3, 40), (4, 36), (4, 50)] {
-        let fault = &fault;
         with_seeded_hosts(after_ms, count, |hosts, fabric| async move {
             let (leader, client) = leader_and_client_node(&hosts).await;
             fabric.set_latency(Duration::from_millis(4), Duration::from_millis(6));

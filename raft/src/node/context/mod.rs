@@ -11,6 +11,7 @@ use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::stalls::StallDetector;
 use self::tasks::BackgroundTasks;
 use super::directory::DataDirectory;
 use super::{NodeConfig, NodeIo};
@@ -20,6 +21,7 @@ use crate::transport::bootstrap::BootstrapClaimResponse;
 use crate::transport::frame::PeerRequestKind;
 use crate::transport::{PeerTransport, RequestToNonMemberError};
 
+mod stalls;
 mod table;
 mod tasks;
 
@@ -30,6 +32,7 @@ pub(crate) struct NodeContext {
     pub(crate) io: NodeIo,
     pub(crate) directory: Arc<DataDirectory>,
     pub(crate) tasks: BackgroundTasks,
+    pub(crate) stalls: StallDetector,
     /// Set after the parts exist, because its callbacks lead to them.
     transport: OnceLock<PeerTransport>,
     /// Empty until the map is known.
@@ -48,7 +51,8 @@ pub(crate) struct LastOutOfMemoryRefusal {
 impl NodeContext {
     pub(crate) fn new(config: NodeConfig, io: NodeIo, directory: DataDirectory) -> Self {
         let (tasks, transport, table, memory_refusal) = Default::default();
-        Self { config, io, directory: Arc::new(directory), tasks, transport, table, memory_refusal }
+        let stalls = StallDetector::new(config.settings.heartbeat);
+        Self { config, io, directory: Arc::new(directory), tasks, stalls, transport, table, memory_refusal }
     }
 
     /// Returns this node's id, or 0 while it belongs to no cluster. Takes no lock.

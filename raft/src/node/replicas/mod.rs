@@ -172,6 +172,7 @@ impl LocalReplicas {
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             beat.tick().await;
+            self.ctx.stalls.observe();
             self.all().iter().for_each(Shard::trigger_heartbeats);
         }
     }
