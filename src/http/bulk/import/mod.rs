@@ -548,9 +548,6 @@ mod tests {
         assert_line_refused(r#"{"key": "a", "type": "list", "items": []}"#, "bad-line", "empty");
         assert_line_refused(r#"{"key": "a", "type": "zset", "items": ["a", "b"]}"#, "bad-line", "not a valid score");
         assert_line_refused(r#"{"key": "a", "type": "set", "value": "a"}"#, "bad-line", "either a value");
-        let half = "v".repeat(1 << 20);
-        let long = format!(r#"{{"key": "a", "type": "hash", "items": ["{half}", "{half}"]}}"#);
-        assert_line_refused(&long, "bad-line", "bytes in all");
         assert_line_refused(r#"{"key": "a", "type": "stream", "items": ["a"]}"#, "bad-line", "not part");
         assert_line_refused("[]", "bad-line", "not a JSON object");
         assert_line_refused(r#"{"key": "a", "valu"#, "bad-line", "EOF");
@@ -563,8 +560,22 @@ mod tests {
         assert_line_refused(r#"{"key64": "+", "value": "a"}"#, "bad-key", "base64url");
         let long = format!(r#"{{"key": "{}", "value": ""}}"#, "k".repeat(300_000));
         assert_line_refused(&long, "bad-key", "300000 bytes");
-        let large = format!(r#"{{"key": "k", "value": "{}"}}"#, "v".repeat((1 << 20) + 1));
-        assert_line_refused(&large, "too-large", "1048577 bytes");
+    }
+
+    #[test]
+    fn import_refuses_large_values_and_items_by_their_setting() {
+        crate::resp::tests::with_node(1, async |node| {
+            let most = "v".repeat(1 << 20);
+            for (content, setting) in [
+                (format!(r#""value": "{most}v""#), "value_bytes_max"),
+                (format!(r#""type": "hash", "items": ["{most}", "{most}"]"#), "request_bytes_max"),
+            ] {
+                let line = parse_line(format!(r#"{{"key": "a", {content}}}"#).as_bytes()).unwrap();
+                let problem = line.check_size(&node, limits::RequestLimits::V0_2).unwrap_err();
+                assert!(problem.status == 413 && problem.detail.contains(setting), "{problem:?}");
+                assert!(line.check_size(&node, limits::RequestLimits::DEFAULT).is_ok());
+            }
+        });
     }
 
     #[test]
