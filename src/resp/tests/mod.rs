@@ -394,7 +394,7 @@ fn a_bad_argument_fails_alone_in_a_transaction() {
         let executed = "*3 +OK -ERR value is not an integer or out of range $1 1";
         assert_eq!(replies, format!("+OK +QUEUED +QUEUED +QUEUED {executed}"));
         // Redis would run these: half of the transaction must not be applied instead.
-        for over_limit in [&encode_command(&["SET", &"k".repeat(70_000), "2"]), "SETBIT a 10000000 1\r\n"] {
+        for over_limit in [&encode_command(&["SET", &"k".repeat(70_000), "2"]), "SETBIT a 1000000000 1\r\n"] {
             let replies = client.run_encoded(&format!("MULTI\r\nDEL a\r\n{over_limit}EXEC\r\nGET a\r\n")).await;
             assert!(replies.ends_with("previous errors.\r\n$1\r\n1\r\n"), "{replies}");
         }

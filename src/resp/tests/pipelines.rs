@@ -179,11 +179,12 @@ fn large_multi_slot_commands_are_atomic_per_slot() {
             assert!(!reply.starts_with('-'), "{reply}");
             assert_eq!(seen.len(), 2, "{count} keys: {seen:?}");
         }
-        // What cannot be atomic is refused as a whole.
+        // Also where one slot's part is larger than an entry.
         let mib = "v".repeat(1 << 20);
-        let refused = writer.run_encoded(&encode_command(&["MSET", "{b}", "v", "{a}0", &mib, "{a}1", &mib])).await;
-        assert!(refused.starts_with("-ERR the command has 2097"), "{refused}");
-        assert_eq!(reader.run_inline("EXISTS {a}0 {b} {a}1").await, ":0");
+        let command = encode_command(&["MSET", "{b}", "v", "{a}0", &mib, "{a}1", &mib]);
+        let (reply, seen) = mutations_during(&port, writer.run_encoded(&command)).await;
+        assert_eq!((reply.trim_end(), seen.len()), ("+OK", 2), "{seen:?}");
+        assert_eq!(reader.run_inline("EXISTS {a}0 {b} {a}1").await, ":3");
     });
 }
 
