@@ -226,8 +226,8 @@ fn import_from_redis_keeps_ttls() {
     };
     let saved = format!("{}/{SAVED}", env!("CARGO_MANIFEST_DIR"));
     let (code, said, left) = run(&format!("gzip -c {saved} > dump.rdb.gz; steadfast import dump.rdb.gz"));
-    assert_eq!((code, &*said), (Some(10), "imported 17 keys, 1 had expired\n"), "{left}");
-    assert!(left.contains("left out 1 key of database 3: elsewhere\n"), "{left}");
+    assert_eq!((code, &*said), (Some(0), "imported 20 keys and 1 function library, 1 had expired\n"), "{left}");
+    assert_eq!(run("steadfast get elsewhere --db 3 -o raw").1, "x");
     for (args, code) in [("tee cut.rdb | steadfast import -", 1), ("cksum; steadfast import cut.rdb", 2)] {
         let cut = run(&format!("head -c 9999 {saved} | {args}"));
         assert!(cut.0 == Some(code) && cut.2.contains("it is truncated after 9999 bytes"), "{cut:?}");
@@ -235,7 +235,7 @@ fn import_from_redis_keeps_ttls() {
 
     let from = format!("redis://127.0.0.1:{}", dev.base_port + 201);
     let (code, said, left) = run(&format!("steadfast import --from {from}"));
-    assert_eq!((code, &*said, &*left), (Some(0), "imported 17 keys\n", ""));
+    assert_eq!((code, &*said, &*left), (Some(0), "imported 20 keys and 1 function library\n", ""));
     for (command, expected) in [
         ("LRANGE list 0 9", "a b 3"),
         ("ZSCORE zset b", "2.5"),
