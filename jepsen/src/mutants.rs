@@ -280,6 +280,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_a_unit_test() {
-        assert_eq!(mutant_names().len(), 19);
+        assert_eq!(mutant_names().len(), 20);
     }
 }

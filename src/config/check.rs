@@ -34,6 +34,7 @@ const LOG_MEMORY_DIVISOR: u64 = 8;
 const REQUEST_DIVISOR: u64 = 16;
 /// Lowest `request_bytes_max`: what release 0.2 took for a command on many keys.
 const REQUEST_BYTES_MIN: u64 = 8 << 20;
+const REQUEST_BYTES_PER_ARG: u64 = 64;
 /// Lowest memory limit that can be set.
 const LIMIT_BYTES_MIN: u64 = 256 << 20;
 /// Minimum memory for keys and values.
@@ -276,7 +277,9 @@ impl ConfigLayer {
         let for_value = value.map_or(0, |value| value.saturating_mul(2));
         let request = request.unwrap_or(affordable.min(default.request_bytes_max as u64).max(for_value));
         let value = value.unwrap_or((request / 2).clamp(lowest.value_bytes_max as u64, default.value_bytes_max as u64));
-        let args = self.command_args_max.map_or(default.command_args_max as u64, |it| it.0);
+        // Short arguments take far more memory than their bytes, so their number shrinks with a small request too.
+        let args = (request / REQUEST_BYTES_PER_ARG).min(default.command_args_max as u64);
+        let args = self.command_args_max.map_or(args, |it| it.0);
         let commands = self.transaction_commands_max.map_or(default.transaction_commands_max as u64, |it| it.0);
 
         check_at_least("value_bytes_max", value, lowest.value_bytes_max as u64, "1MiB")?;

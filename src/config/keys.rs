@@ -199,7 +199,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "bytes",
         "largest command or transaction; above `value_bytes_max`, and 8MiB to 512MiB",
     ),
-    setting_without_flag("command_args_max", "1048576", "count", "most arguments of a command; at least 16384"),
+    setting_without_flag(
+        "command_args_max",
+        "1048576, at most 1/64 of `request_bytes_max`",
+        "count",
+        "most arguments of a command; at least 16384",
+    ),
     setting_without_flag(
         "transaction_commands_max",
         "100000",

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_raft::service::Node;
+use steadfast_raft::service::call::DeletePrefixError;
 use steadfast_raft::service::cursors::ScanCursorError;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
@@ -36,11 +37,13 @@ pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerR
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     check_flush_args(it.args)?;
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
-    // After any error, some keys may already be deleted.
     let why = match it.session.port.node.delete_prefix(db, &Bytes::new(), deadline).await {
         Ok(done) if done.complete => return Ok(RedisReply::Done),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
-        Err(error) => error.to_string(),
+        Err(DeletePrefixError::NotApplied(error)) => {
+            return Err(it.session.port.request_error_to_redis_error(&error, None, true));
+        }
+        Err(DeletePrefixError::Interrupted(error)) => error.to_string(),
     };
     Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
 }

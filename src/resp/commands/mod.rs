@@ -91,7 +91,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[section ...]", "Returns node information in Redis format."),
     declare_command("KEYS", 1..=1, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::list_matching_keys(it))))
         .with_reply_size_bound(|_| limits::REPLY_BYTES_MAX)
-        .doc("pattern", "Returns the keys that match a pattern. Fails above 100,000 keys or 16 MiB."),
+        .doc("pattern", "Returns the keys that match a pattern."),
     declare_command("LASTSAVE", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(|it| Ok(count_reply(it.session.port.node.wall_ms() / 1_000))))
         .doc("", "Returns the current time: every acknowledged write is on disk."),
     declare_command("LATENCY", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
