@@ -116,8 +116,22 @@ math.random, math.randomseed = native.random, native.randomseed
 local world = {
     _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,
     pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
-    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type,
 }
+
+-- Lua's own unpack counts its results in an int. An optimising compiler drops its check for overflow, and it then
+-- writes past the stack.
+local INT_MAX = 2 ^ 31 - 1
+function world.unpack(list, from, to)
+    if type(list) == "table" then
+        local first, last = tonumber(from) or 1, tonumber(to) or #list
+        local are_ints = -INT_MAX - 1 <= first and first < INT_MAX and -INT_MAX - 1 <= last and last < INT_MAX
+        if not are_ints or INT_MAX / 2 < last - first then
+            base_error("too many results to unpack", 2)
+        end
+    end
+    return unpack(list, from, to)
+end
 
 -- Lua's own pcall makes no room for the flag that it puts before the results: it gets one result.
 local function packed(...)

@@ -474,3 +474,15 @@ fn resp3_types_are_withheld_until_all_nodes_are_upgraded() {
     let reply = eval_reply("redis.setresp(3) return {true, false, {big_number='1'}}");
     assert_eq!(reply, RedisReply::List(vec![RedisReply::Integer(1), RedisReply::Nil, RedisReply::List(Vec::new())]));
 }
+
+#[test]
+fn unpack_refuses_a_range_whose_length_overflows() {
+    // The last would wrap to the range 1 to 2.
+    for range in ["-2, 2147483647", "0, 2147483646", "-2147483648", "'-2147483648', '2147483646'", "0/0", "1, 2^32 + 2"]
+    {
+        let reply = eval_reply(&format!("local list = {{unpack({{1, 2, 3}}, {range})}} return #list"));
+        assert!(reply.failure().is_some_and(|it| it.to_string().contains("too many results")), "{range}: {reply:?}");
+    }
+    assert_eq!(eval_reply("return select('#', unpack({1, 2, 3}, -1, 5))"), RedisReply::Integer(7));
+    assert_eq!(eval_reply("return unpack({1, 2, 3}, 2)"), RedisReply::Integer(2));
+}
