@@ -36,7 +36,8 @@ class App:
 
 
 APPS = {app.name: app for app in [
-    App("celery", "pip", "celery redis", "python celery_app.py", "celery --app celery_app worker"),
+    # kombu imports `packaging` without requiring it.
+    App("celery", "pip", "celery redis packaging", "python celery_app.py", "celery --app celery_app worker"),
     App("rq", "pip", "rq", "python rq_app.py", "rq worker --config rq_app --with-scheduler"),
     App("sidekiq", "apt", "ruby-sidekiq", "ruby sidekiq_app.rb", "sidekiq --require ./sidekiq_app.rb"),
     App("bullmq", "npm", "bullmq ioredis", "node bullmq_app.js", "node bullmq_app.js work"),
