@@ -17,7 +17,7 @@ use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use serde::{Deserialize, Serialize};
 
 use crate::env::system::{
-    CleanupLedger, FSFREEZE, HostResourceToCleanUp, MKFS, MOUNT, UMOUNT, path_to_str, run_blocking,
+    CleanupLedger, FSFREEZE, HostResourceToCleanUp, MKFS, MOUNT, UMOUNT, path_to_str, remove_mount_point, run_blocking,
 };
 use crate::env::{TestEnvironmentError, env_error};
 
@@ -60,8 +60,6 @@ impl LoopbackTestDisk {
         let image = folder.join(format!("disk{node}.ext4"));
         let made = File::create_new(&image).and_then(|file| file.set_len(IMAGE_BYTES));
         made.map_err(|error| env_error(&format!("{} cannot be made", image.display()), error))?;
-        fs::create_dir(&mount_point)
-            .map_err(|error| env_error(&format!("{} cannot be made", mount_point.display()), error))?;
         MKFS.run(&["-q", "-F", "-m", "0", path_to_str(&image)]).await?;
         ledger
             .record(&HostResourceToCleanUp::Mount { at: mount_point.clone(), image: image.clone() })
@@ -72,6 +70,8 @@ impl LoopbackTestDisk {
     }
 
     async fn mount(&self) -> Result<(), TestEnvironmentError> {
+        fs::create_dir(&self.mount_point)
+            .map_err(|error| env_error(&format!("{} cannot be made", self.mount_point.display()), error))?;
         let commit = self.journal_commit_s.map_or_else(String::new, |s| format!(",commit={s}"));
         let options = format!("loop{commit}");
         MOUNT.run(&["-o", &options, path_to_str(&self.image), path_to_str(&self.mount_point)]).await?;
@@ -79,8 +79,7 @@ impl LoopbackTestDisk {
     }
 
     pub(crate) fn remove_image(&self) -> io::Result<()> {
-        fs::remove_file(&self.image)?;
-        fs::remove_dir(&self.mount_point)
+        fs::remove_file(&self.image)
     }
 
     /// Writes a canary that the next power cut should lose.
@@ -98,6 +97,8 @@ impl LoopbackTestDisk {
             .await
             .map_err(|error| env_error(&format!("{} is not shut down", self.mount_point.display()), error))?;
         UMOUNT.run(&[path_to_str(&self.mount_point)]).await?;
+        remove_mount_point(&self.mount_point)
+            .map_err(|error| env_error(&format!("{} stays", self.mount_point.display()), error))?;
         self.mount().await?;
         Ok(before.lost_compared_to(&self.hash_contents().await))
     }
@@ -380,6 +381,8 @@ fn newest_snapshot(snapshots: &Path) -> io::Result<Option<PathBuf>> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Stdio;
+
     use rand::SeedableRng;
 
     use super::*;
@@ -392,6 +395,33 @@ mod tests {
         let lost = PowerCutLostByteCounts { node_bytes: 2 * 4096, canary_bytes: 2 * 4096 };
         assert_eq!(before.lost_compared_to(&after), lost);
         assert_eq!(before.lost_compared_to(&before), PowerCutLostByteCounts::default());
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_disk_is_cut_and_released_although_another_mount_namespace_has_a_copy() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let mut ledger = CleanupLedger::create(&root.path().join("ledger"), "run").expect("a ledger");
+        let disk = LoopbackTestDisk::create(root.path(), 1, None, &mut ledger).await.expect("a disk");
+        // Each ends when its input is dropped, and echoes only once it has its namespace.
+        let copy_mounts = || {
+            let mut holder = std::process::Command::new("unshare");
+            holder.args(["--mount", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut holder = holder.spawn().expect("unshare runs");
+            holder.stdin.as_mut().expect("a pipe").write_all(b"x").expect("it reads");
+            holder.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it echoes");
+            holder
+        };
+        let first = copy_mounts();
+        disk.write_unsynced_canary_file().expect("it has room");
+        let lost = disk.cut_power().await.expect("it is mounted again");
+        let is_writable = disk.write_unsynced_canary_file().is_ok();
+        let second = copy_mounts();
+        let left = ledger.undo_all_and_list_leftovers();
+        for mut holder in [first, second] {
+            holder.wait().expect("it is a child of ours");
+        }
+        assert_eq!((lost.canary_bytes, is_writable, left), (CANARY_BYTES as u64, true, vec![]));
     }
 
     /// A directory with one segment: a head, three batches and an empty one.

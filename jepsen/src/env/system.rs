@@ -271,6 +271,7 @@ impl HostResourceToCleanUp {
                 if is_mounted(at) {
                     drop(UMOUNT.run_sync(&["--lazy", path_to_str(at)]));
                 }
+                drop(remove_mount_point(at));
                 for device in loop_devices_of(image) {
                     drop(LOSETUP.run_sync(&["--detach", &device]));
                 }
@@ -306,6 +307,12 @@ impl HostResourceToCleanUp {
 pub(crate) fn is_mounted(at: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     mounts.lines().any(|line| line.split(' ').nth(1) == Some(path_to_str(at)))
+}
+
+/// Ends the copies of a mount that was just undone. Every mount namespace made meanwhile, as by a container or by
+/// `ip netns exec`, has one, which keeps the file system and its loop device in use until the directory is removed.
+pub(crate) fn remove_mount_point(at: &Path) -> io::Result<()> {
+    fs::remove_dir(at)
 }
 
 fn loop_devices_of(image: &Path) -> Vec<String> {
