@@ -64,17 +64,20 @@ fn write_export(
     };
     write_line(out, &Line { export: Some(manifest), ..Line::default() })?;
     let mut found = most_advanced_replicas(nodes).map_err(io::Error::other)?;
-    let mut map = Vec::new();
+    let (mut map, mut decisions) = (Vec::new(), None);
     if let Some((group, node)) = found.remove(&ShardId::META)
         && let Some(meta) = node.read_replica(group, export.uncommitted).map_err(io::Error::other)?
     {
-        let meta = meta.content.state.cluster_map();
+        let meta = decisions.insert(meta.content).state.cluster_map();
         let shards = meta.shards().keys().filter(|shard| **shard != ShardId::META);
         map.extend(shards.map(|shard| (*shard, meta.current_and_pending_replicas(*shard))));
     }
     for (shard, (group, node)) in found {
         let read = node.read_replica(group, export.uncommitted).map_err(io::Error::other)?;
-        let Some(read) = read else { continue };
+        let Some(mut read) = read else { continue };
+        if let Some(meta) = &decisions {
+            read.content.state.apply_part_if_committed(shard, &meta.state);
+        }
         map.retain(|(other, _)| *other != shard);
         let state = &read.content.state;
         let dbs = Database::all().filter(|it| db.is_none_or(|db| db == it.number()));

@@ -132,7 +132,7 @@ async fn serve_node(
     let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
     let (data, thread_count) = (config.data.clone(), config.threads);
     let (next, sentinel) = (bootstrap_hint(&config), (config.sentinel_name.clone(), config.redis_advertise.clone()));
-    let redis_timeout = config.redis_timeout;
+    let (redis_timeout, splits_multi_key) = (config.redis_timeout, config.redis_split_multi_key);
     let starting = async {
         let (place, tls) = (data.clone(), tls.clone());
         let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads)).await??;
@@ -161,6 +161,7 @@ async fn serve_node(
         let number = socket.local_addr().unwrap_or(address).port();
         let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: redis_timeout };
         let mut port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
+        port.splits_multi_key = splits_multi_key;
         if let (None, (name, Some(address))) = (cluster, &sentinel) {
             port.start_sentinel(name, &address.0);
         }

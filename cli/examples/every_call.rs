@@ -58,7 +58,7 @@ pub(crate) async fn keys(client: &Client) -> Result<(), Error> {
 
 /// Many keys at once.
 pub(crate) async fn many(client: &Client) -> Result<(), Error> {
-    // All or nothing, where all keys have the same {tag}.
+    // All or nothing.
     let absent = TxnCondition { key: Some("{every}from".to_owned()), exists: Some(false), ..TxnCondition::default() };
     let both = vec![Op::put(b"{every}from", b"10", None), Op::incr(b"{every}to", 10)];
     let request = TxnRequest { conditions: vec![absent], then: both, otherwise: vec![] };

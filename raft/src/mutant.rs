@@ -61,6 +61,12 @@ mutants! {
     BlindResend "blind-resend" "a write whose outcome is unknown is sent again without asking what became of it"
     WipedNodeReturns "wiped-node-returns" "a node that lost its log is taken back under its old id"
     StaleSlotMap "stale-slot-map" "a shard answers for slots that it does not own"
+    PrepareLocksNothing "prepare-locks-nothing" "a shard serves the keys of a transaction that it has prepared"
+    ReadsNotPrepared "reads-not-prepared" "a shard that a transaction has only read takes no part in its commit"
+    CommitWithoutVotes "commit-without-votes" "a transaction is committed although a shard has not prepared it"
+    PreparedGivesUp "prepared-gives-up" "a shard aborts a prepared transaction whose coordinator is late"
+    UnconfirmedRelease "unconfirmed-release" "a read-only transaction does not confirm that its shards were held"
+    UnverifiedMultiRead "unverified-multi-read" "a read of several shards does not check that they stayed unchanged"
 }
 
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node

@@ -54,6 +54,7 @@ pub(crate) struct ValidatedConfig {
     /// Where to listen for Redis Cluster clients, if anywhere.
     pub(crate) redis_cluster: Option<SocketAddr>,
     pub(crate) redis_timeout: RedisTimeout,
+    pub(crate) redis_split_multi_key: bool,
     /// Where clients reach this node.
     pub(crate) http_advertise: PeerAddress,
     /// Where peers reach this node.
@@ -156,6 +157,7 @@ impl ConfigLayer {
             redis: plain,
             redis_cluster,
             redis_timeout,
+            redis_split_multi_key: self.redis_split_multi_key.unwrap_or(false),
             http_advertise,
             peer_advertise,
             redis_advertise,

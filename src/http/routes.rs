@@ -192,7 +192,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .with_incr_defaults()
         .parameters(&["key64", "db", "timeout", "if_match", "if_absent", "route"]),
     declare_route("POST", "/v1/txn", "transact", call!(kv::handle_txn))
-        .summary("Runs an atomic transaction in one slot.")
+        .summary("Runs an atomic transaction.")
         .with_metric_label_and_access("txn", RequiredAccess::Write)
         .parameters(&["db", "timeout", "route"])
         .body(json_body::<TxnRequest>())

@@ -8,13 +8,13 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
+use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::limit;
 use tokio::time::Instant;
 
 use super::clients::RedisClientInfo;
 use super::port::RedisPortState;
-use super::split::sum_or_concat_replies;
 use super::tracking::connection::ActiveTracking;
 
 /// Bytes of calls at which a batch is full.
@@ -27,7 +27,7 @@ pub(super) struct PipelinedCall {
     pub(super) position: usize,
     pub(super) slot: Slot,
     pub(super) writes: bool,
-    call: RedisCall,
+    pub(super) call: RedisCall,
     /// Further calls, if it has too many keys for one. They are atomic with the first.
     overflow: Vec<RedisCall>,
 }
@@ -44,7 +44,7 @@ pub(super) struct RespShardBatchExecutor<'a> {
 /// Commands for one shard, in order.
 #[derive(Debug)]
 pub(super) struct ShardBatch {
-    /// `None`: the slot map is not known yet.
+    /// `None`: the slot map is not known yet. Shard 0: they are for several shards, and run as if on one.
     pub(super) shard: Option<ShardId>,
     pub(super) commands: Vec<PipelinedCall>,
     bytes: usize,
@@ -158,7 +158,7 @@ impl ShardBatch {
         let count = self.commands.len();
         let outcome = match result {
             Ok(outputs) => match limit::find_abort_error(&outputs) {
-                None if has_overflow => ShardBatchOutcome::Replies(vec![sum_or_concat_replies(outputs)]),
+                None if has_overflow => ShardBatchOutcome::Replies(vec![ReplyMerge::Sum.merge(outputs)]),
                 None => ShardBatchOutcome::Replies(outputs),
                 Some(why) if has_overflow => ShardBatchOutcome::Replies(vec![why.into_rollback_cause().into()]),
                 // Each attempt may run a script until its time is up.

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! So the commands of one shard take effect in arrival order (decision 23), whatever keys they touch. There is no order
-//! across shards.
+//! across shards, except that a command for several runs after all before it, and before all after it.
 //!
 //! Replies of reads that exceed the budget ([`super::capacity`]) are dropped, and the reads are retried one by
 //! one. A read whose reply is too large to be held at all waits until every earlier reply is sent, and is then
@@ -16,7 +16,9 @@ use std::ops::Range;
 
 use futures_util::future::join_all;
 use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::RequestError;
+use steadfast_raft::service::cross_shard::CallPlacement;
 use steadfast_raft::service::large_replies::MgetItem;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -169,15 +171,30 @@ impl CommandPipeline {
     /// Takes each shard's next commands.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
         let is_first_round = self.waiting.len() == self.results.len();
-        let shard_of = port.node.slot_to_shard_fn();
         let bounds =
             WriteBatchLimits { commands_max: self.writes_max, takes_reads: port.node.exceeding_limit_aborts_txn() };
         let mut batches: Vec<ShardBatch> = Vec::new();
         let mut later = Vec::new();
         let ready =
             self.large_read_at.map_or(self.waiting.len(), |at| self.waiting.partition_point(|it| it.position < at));
-        for command in self.waiting.drain(..self.round_commands_max.min(ready)) {
-            let shard = shard_of(command.slot);
+        let (ready, place) = (self.round_commands_max.min(ready), port.node.call_placement_fn());
+        let mut placements = self.waiting[..ready].iter().map(|it| place(&it.call, it.slot));
+        let shards: Vec<_> = match placements.next() {
+            Some(CallPlacement::Shard(first)) => {
+                let more = placements.map_while(|it| if let CallPlacement::Shard(it) = it { Some(it) } else { None });
+                [first].into_iter().chain(more).collect()
+            }
+            // Commands between two such go along, which costs less than a round for each.
+            Some(CallPlacement::SeveralShards) => {
+                let known =
+                    (1..limits::BATCH_CALLS_MAX).zip(placements).take_while(|it| it.1 != CallPlacement::Unknown);
+                let last = known.filter(|(_, it)| *it == CallPlacement::SeveralShards).last();
+                vec![Some(ShardId::META); last.map_or(1, |(at, _)| at + 1)]
+            }
+            Some(CallPlacement::Unknown) => vec![Some(ShardId::META)],
+            None => Vec::new(),
+        };
+        for (command, shard) in self.waiting.drain(..shards.len()).zip(shards) {
             let at = batches.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {
                 batches.insert(at, ShardBatch::new(shard));
                 at
@@ -279,7 +296,11 @@ impl CommandPipeline {
             return;
         }
         let shard_of = port.node.slot_to_shard_fn();
-        let is_behind = |it: &mut PipelinedCall| batch.shard.is_none() || shard_of(it.slot) == batch.shard;
+        let is_behind = |it: &mut PipelinedCall| {
+            batch.shard.is_none_or(|shard| shard == ShardId::META)
+                || shard_of(it.slot) == batch.shard
+                || port.crosses_shards(&it.call)
+        };
         for PipelinedCall { position, slot, .. } in self.waiting.extract_if(.., is_behind).collect::<Vec<_>>() {
             // Whatever the outcome of the earlier commands, these changed nothing.
             self.set_result(position, port.request_error_to_redis_error(error, Some(slot), false).into());

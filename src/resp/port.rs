@@ -7,6 +7,7 @@ use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::BlockedClientQueues;
+use steadfast_raft::service::cross_shard::CallPlacement;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -57,6 +58,8 @@ pub(crate) struct RedisPortState {
     pub(super) capacity: Arc<RedisPortMemoryBudgets>,
     pub(super) tracking: Arc<TrackingTable>,
     pub(super) timeout: RedisTimeout,
+    /// Whether `MSET` and the like are [split](super::split) although they could be atomic.
+    pub(crate) splits_multi_key: bool,
     pub(super) began: Instant,
     stats: Mutex<RedisPortStats>,
 }
@@ -88,6 +91,7 @@ impl RedisPortState {
             tracking: TrackingTable::new(&capacity, memory.limit_bytes),
             capacity,
             timeout,
+            splits_multi_key: false,
             began: Instant::now(),
             stats: Mutex::default(),
         }
@@ -119,8 +123,13 @@ impl RedisPortState {
         let last = calls.last().and_then(|call| CommandSpec::by_number(call.operation));
         client.lock_details().command = last.map_or("", |operation| operation.name);
         let mut stats = self.stats();
-        stats.record_latency(calls, client, at_ms, took);
+        stats.record_latency(calls, client, (at_ms, took), |call| self.crosses_shards(call));
         calls.iter().zip(outputs).for_each(|(call, output)| stats.count_hits_and_misses(call, output));
+    }
+
+    /// Whether a call needs several shards, or is a script that has needed them.
+    pub(super) fn crosses_shards(&self, call: &RedisCall) -> bool {
+        call.slot().is_some_and(|slot| self.node.call_placement_fn()(call, slot) == CallPlacement::SeveralShards)
     }
 
     /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.

@@ -1,9 +1,11 @@
-//! Commands whose keys may be in several slots, such as `MGET`: one atomic part per slot, and their replies merged.
+//! Commands such as `MSET` as one atomic part per slot, with their replies merged: if `redis_split_multi_key` asks for
+//! it, or while a node runs 0.2.
 
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 
@@ -50,7 +52,8 @@ pub(super) fn split_by_slot(
     let is_long = limits::CALL_ARGS_MAX < args.len()
         && port.node.request_limits().command_args_max < args.len()
         && operation.name != "MSET";
-    if !is_long && (!is_apart || port.node.allows_cross_slot()) {
+    let is_whole = || port.node.has_one_shard() || port.node.allows_cross_slot() && !port.splits_multi_key;
+    if !is_long && (!is_apart || is_whole()) {
         return Ok(None);
     }
     let mut keys: Vec<(Slot, usize)> = slots.zip(0..).collect();
@@ -96,34 +99,13 @@ fn check_calls_fit(calls: Vec<RedisCall>, bytes_max: usize) -> Result<Vec<RedisC
 impl CrossSlotReplyMerge {
     pub(super) fn merge(&self, parts: Vec<RedisReply>) -> RedisReply {
         let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_definitely_not_applied);
-        match (self, sum_or_concat_replies(parts)) {
-            // Any other error would say that nothing was applied.
-            (_, RedisReply::Failed(why)) if may_be_written => RedisReply::Failed(Failure::new(
-                FailureKind::OutcomeUnknown,
-                format!("some of the keys may have been written: {why}"),
-            )),
-            (Self::Values(positions), RedisReply::List(values)) => {
-                let mut ordered = vec![RedisReply::Nil; positions.len()];
-                positions.iter().zip(values).for_each(|(at, value)| ordered[*at] = value);
-                RedisReply::List(ordered)
-            }
-            (_, merged) => merged,
-        }
+        let merge =
+            if let Self::Values(positions) = self { ReplyMerge::Values(positions.clone()) } else { ReplyMerge::Sum };
+        let merged = merge.merge(parts);
+        // Any other error would say that nothing was applied.
+        let Some(why) = merged.failure().filter(|_| may_be_written) else { return merged };
+        Failure::new(FailureKind::OutcomeUnknown, format!("some of the keys may have been written: {why}")).into()
     }
-}
-
-/// Merges the replies of calls of one operation: lists are concatenated, counts added, and the first error wins.
-pub(super) fn sum_or_concat_replies(outputs: Vec<RedisReply>) -> RedisReply {
-    let merged = outputs.into_iter().reduce(|merged, next| match (merged, next) {
-        (RedisReply::Failed(why), _) | (_, RedisReply::Failed(why)) => RedisReply::Failed(why),
-        (RedisReply::Integer(sum), RedisReply::Integer(count)) => RedisReply::Integer(sum + count),
-        (RedisReply::List(mut all), RedisReply::List(more)) => {
-            all.extend(more);
-            RedisReply::List(all)
-        }
-        (done, _) => done,
-    });
-    merged.expect("a command has a part")
 }
 
 #[cfg(test)]

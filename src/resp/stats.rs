@@ -112,19 +112,27 @@ impl SlowlogSettings {
 
 impl RedisPortStats {
     /// Records the duration of a batch of calls, including waiting.
-    pub(super) fn record_latency(&mut self, calls: &[RedisCall], client: &RedisClientInfo, at_ms: u64, took: Duration) {
+    pub(super) fn record_latency(
+        &mut self,
+        calls: &[RedisCall],
+        client: &RedisClientInfo,
+        (at_ms, took): (u64, Duration),
+        crosses_shards: impl Fn(&RedisCall) -> bool,
+    ) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         for call in calls {
             self.commands[usize::from(call.operation)].record(took);
         }
         let SlowlogSettings { slowlog_threshold_us, latency_threshold_ms, .. } = self.settings;
-        if u64::try_from(slowlog_threshold_us).is_ok_and(|least| least <= us) {
+        if self.is_slow(took) {
             // These only waited, and one pipeline of them would fill the log. A threshold of 0 asks for all.
             let is_quick = |call: &RedisCall| {
                 CommandSpec::by_number(call.operation).is_some_and(|it| matches!(it.name, "GET" | "SET"))
             };
             let runs = calls.chunk_by(|a, b| a.operation == b.operation && is_quick(a) && 0 < slowlog_threshold_us);
-            runs.take(SLOWLOG_LEN_DEFAULT).for_each(|run| self.record_slowlog(&run[0], client, at_ms, took));
+            for call in runs.take(SLOWLOG_LEN_DEFAULT).map(|run| &run[0]) {
+                self.record_slowlog(slowlog_args(call.name(), &call.args, crosses_shards(call)), client, at_ms, took);
+            }
         }
         if 0 < latency_threshold_ms && latency_threshold_ms.unsigned_abs() <= us / 1_000 {
             self.record_latency_spike(at_ms / 1_000, took);
@@ -212,13 +220,18 @@ impl RedisPortStats {
         (self.hits, self.misses, self.failures) = (0, 0, 0);
     }
 
-    fn record_slowlog(&mut self, call: &RedisCall, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
-        let name = CommandSpec::by_number(call.operation).map(|operation| operation.name);
-        let args = call.args.iter().take(SLOWLOG_ARGS_MAX).map(|arg| {
-            // A slice would pin the whole read buffer.
-            Bytes::copy_from_slice(&arg[..arg.len().min(SLOWLOG_ARG_BYTES_MAX)])
-        });
-        let args = name.map(Bytes::from).into_iter().chain(args).collect();
+    fn is_slow(&self, took: Duration) -> bool {
+        u128::try_from(self.settings.slowlog_threshold_us).is_ok_and(|least| least <= took.as_micros())
+    }
+
+    /// Records an `EXEC` across shards, if it was slow.
+    pub(super) fn record_cross_shard_exec(&mut self, client: &RedisClientInfo, at_ms: u64, took: Duration) {
+        if self.is_slow(took) {
+            self.record_slowlog(slowlog_args("EXEC", &[], true), client, at_ms, took);
+        }
+    }
+
+    fn record_slowlog(&mut self, args: Vec<Bytes>, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
         let (id, address) = (self.slow_count, client.address().to_string());
         let name = client.lock_details().name.clone();
         self.slow.push_front(SlowlogEntry { id, at_ms, duration, args, address, name });
@@ -410,6 +423,14 @@ impl SlowlogEntry {
     }
 }
 
+/// Returns what the slow log shows of a command. Like Redis, it adds remarks as arguments.
+fn slowlog_args(name: &'static str, args: &[Bytes], crosses_shards: bool) -> Vec<Bytes> {
+    // A slice would pin the whole read buffer.
+    let args = args.iter().map(|arg| Bytes::copy_from_slice(&arg[..arg.len().min(SLOWLOG_ARG_BYTES_MAX)]));
+    let remark = crosses_shards.then(|| "... (across shards)".into());
+    [name.into()].into_iter().chain(args.take(SLOWLOG_ARGS_MAX)).chain(remark).collect()
+}
+
 fn is_known_latency_event(name: &Bytes) -> bool {
     name.eq_ignore_ascii_case(LATENCY_EVENT.as_bytes())
 }
@@ -440,7 +461,7 @@ mod tests {
     async fn latency_spikes_are_kept_one_per_second() {
         let (mut stats, client) = (RedisPortStats::default(), test_client());
         for (at_ms, took_ms) in [(5_000, 99), (6_000, 100), (6_900, 300), (8_000, 200)] {
-            stats.record_latency(&[test_call("GET")], &client, at_ms, Duration::from_millis(took_ms));
+            stats.record_latency(&[test_call("GET")], &client, (at_ms, Duration::from_millis(took_ms)), |_| false);
         }
         assert_eq!(encode_as_resp2(&stats.latency_latest()), "*1 *4 $7 command :8 :200 :300");
         assert_eq!(encode_as_resp2(&stats.latency_history(&LATENCY_EVENT.into())), "*2 *2 :6 :300 *2 :8 :200");
@@ -462,7 +483,12 @@ mod tests {
     async fn commands_are_counted_in_latency_buckets() {
         let (mut stats, client) = (RedisPortStats::default(), test_client());
         for us in [0, 1, 2, 3, 4, 5, u64::MAX] {
-            stats.record_latency(&[test_call("GET"), test_call("SET")], &client, 0, Duration::from_micros(us));
+            stats.record_latency(
+                &[test_call("GET"), test_call("SET")],
+                &client,
+                (0, Duration::from_micros(us)),
+                |_| false,
+            );
         }
         let histogram = encode_as_resp2(&stats.latency_histogram(&["get".into(), "x".into()]));
         let expected = "*2 $3 get *4 $5 calls :7 $14 histogram_usec \
@@ -477,11 +503,11 @@ mod tests {
     async fn slowlog_collapses_runs_of_gets_and_sets_in_a_pipeline() {
         let (mut stats, client) = (RedisPortStats::default(), test_client());
         let calls = ["GET", "GET", "SUNION", "SUNION", "GET"].map(test_call);
-        stats.record_latency(&calls, &client, 0, Duration::from_secs(1));
+        stats.record_latency(&calls, &client, (0, Duration::from_secs(1)), |_| false);
         let names: Vec<_> = stats.slow.iter().map(|slow| slow.args[0].clone()).collect();
         assert_eq!(names, ["GET", "SUNION", "SUNION", "GET"]);
         assert_eq!(stats.settings_mut().set(b"slowlog-log-slower-than", b"0"), Some(()));
-        stats.record_latency(&calls, &client, 0, Duration::ZERO);
+        stats.record_latency(&calls, &client, (0, Duration::ZERO), |_| false);
         assert_eq!(stats.slow.len(), 4 + 5);
     }
 
@@ -489,7 +515,7 @@ mod tests {
     async fn slowlog_threshold_is_configurable() {
         let (mut stats, client) = (RedisPortStats::default(), test_client());
         let slow = |stats: &mut RedisPortStats, us| {
-            stats.record_latency(&[test_call("GET")], &client, 0, Duration::from_micros(us));
+            stats.record_latency(&[test_call("GET")], &client, (0, Duration::from_micros(us)), |_| false);
             stats.slow.len()
         };
         assert_eq!((slow(&mut stats, 9_999), slow(&mut stats, 10_000)), (0, 1));

@@ -107,6 +107,14 @@ impl MultiState {
         self.queue.as_mut().map(|queue| std::mem::take(&mut queue.reports)).unwrap_or_default()
     }
 
+    /// Whether the open transaction is known to need several shards.
+    pub(super) fn crosses_shards(&self, port: &RedisPortState) -> bool {
+        let calls = self.queue.iter().flat_map(|queue| &queue.calls);
+        let keys = self.watched.iter().map(|it| it.key.as_bytes()).chain(calls.clone().flat_map(RedisCall::keys));
+        port.node.spans_shards(keys, calls.clone())
+            || calls.filter(|call| call.as_script().is_some()).any(|call| port.crosses_shards(call))
+    }
+
     pub(super) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }
@@ -285,7 +293,8 @@ impl MultiState {
         let slots = keys.chain(calls.iter().flat_map(RedisCall::keys)).map(Slot::for_key_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.allows_cross_slot() {
-            return Err(CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI"));
+            let refusal = CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI");
+            return Err(refusal.with_suffix(port.node.cross_slot_hint()));
         }
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();

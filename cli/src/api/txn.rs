@@ -1,4 +1,4 @@
-//! `POST /v1/txn`: an atomic transaction on keys of one slot.
+//! `POST /v1/txn`: an atomic transaction.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,7 @@ pub struct TxnCondition {
 pub struct TxnAnswer {
     /// Whether all conditions held, so that `then` ran.
     pub succeeded: bool,
-    /// The version of its writes, if it changed anything.
+    /// The version of its writes, if it changed anything and its keys are on one shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Exact<u64>>,
     /// The result of each operation, in order.

@@ -15,10 +15,10 @@ pub struct Transacted {
 }
 
 impl Client {
-    /// Executes all operations of a list, or none. The keys must be in one slot.
+    /// Executes all operations of a list, or none.
     pub async fn txn(&self, request: &TxnRequest) -> Result<Transacted, ClientError> {
         let call = ApiRequest::post_json(PATH.to_owned(), request);
-        // All keys are in one slot, so any of them can route.
+        // If the keys are on several shards, any node will do.
         let answer = match first_key(request) {
             Some(key) => self.send_routed(&key, call).await?,
             None => self.send(call).await?,

@@ -80,8 +80,8 @@ fn op_key(op: &Op) -> Vec<u8> {
 }
 
 pub(super) const TXN_HELP: &str = "\
-Runs an atomic transaction: all operations take effect with one version, or none does. The keys must
-be in one slot, so give them the same {tag}.
+Runs an atomic transaction: all operations take effect, or none does. Keys with the same {tag} are on
+one shard, which is faster, and gives all writes one version.
 
 Examples:
   steadfast txn @move.json                 from a file

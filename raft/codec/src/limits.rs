@@ -105,6 +105,10 @@ pub const SCRIPT_REPLIES_BYTES_MAX: usize = 64 << 20;
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Longest time that writes to a shard wait for each script that is not known to end.
 pub const SCRIPT_BRIEF_TIME_MAX: Duration = Duration::from_millis(20);
+/// Most requests across shards that share a commit.
+pub const COMMIT_REQUESTS_MAX: usize = ENTRY_COMMANDS_MAX;
+/// Most calls that a brief run across shards sends to other nodes.
+pub const SCRIPT_BRIEF_ROUND_TRIPS_MAX: usize = 256;
 /// Time after which no further script of an entry begins.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
 /// Most memory that its values take.

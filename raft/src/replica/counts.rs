@@ -47,7 +47,7 @@ pub(crate) struct ShardHistograms {
 }
 
 /// Returns a histogram of times: from 0.1 ms, doubling, to 13 s.
-pub(super) fn new_latency_histogram() -> Histogram {
+pub(crate) fn new_latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_1, 2.0, 18))
 }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use steadfast_codec::types::{Database, Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
+use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::context::CommandLimitsAndSeed;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::two_phase::CommitId;
 use steadfast_state::failure::FailureKind;
-use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
+use steadfast_state::machine::{ShardStateMachine, SlotUnavailable, StoredKeyValue};
 use tokio::time::Instant;
 
 use super::Shard;
@@ -30,6 +32,8 @@ pub(crate) enum ShardReadError {
     Deadline,
     /// The key's slot is not the shard's. Epoch 0: the shard owns no slots yet.
     NotOwner(SlotMapEpoch),
+    /// A commit across shards has locked it.
+    Locked,
     /// The local state is too stale and could not be refreshed in time. Holds its maximum age, if known.
     TooStale(Option<Duration>),
     /// The local state did not reach the requested revision in time.
@@ -48,6 +52,15 @@ impl From<ReadConfirmError> for ShardReadError {
             ReadConfirmError::NotLeader => Self::NotLeader,
             ReadConfirmError::Overloaded => Self::Overloaded,
             ReadConfirmError::Halted => Self::Halted,
+        }
+    }
+}
+
+impl From<SlotUnavailable> for ShardReadError {
+    fn from(unavailable: SlotUnavailable) -> Self {
+        match unavailable {
+            SlotUnavailable::NotOwner { epoch } => Self::NotOwner(epoch),
+            SlotUnavailable::Locked => Self::Locked,
         }
     }
 }
@@ -78,6 +91,11 @@ pub(crate) trait ReadQuery: Send + Sync {
 
     /// Returns for each answered read whether it found anything.
     fn hit_flags(body: &Self::Body) -> impl Iterator<Item = bool>;
+
+    /// Whether the read at `index` counts as a hit or a miss.
+    fn is_counted(&self, _index: usize) -> bool {
+        true
+    }
 
     /// Shortens the TTL that the answer reports, if it is known to be one.
     fn reduce_ttl(_body: &mut Self::Body, _elapsed: Duration) {}
@@ -158,6 +176,10 @@ impl ReadQuery for Vec<RedisCall> {
         self[index].db
     }
 
+    fn is_counted(&self, index: usize) -> bool {
+        self[index].name() != KEYVERSION.name
+    }
+
     fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {
         outputs.iter().map(|output| *output != RedisReply::Nil)
     }
@@ -189,7 +211,7 @@ impl Shard {
             self.linearizable_barrier(deadline).await?;
         }
         loop {
-            match query.look_up(self, |_| self.time().next_stamp(&self.voter_sets()), deadline).await? {
+            match self.look_up_unlocked(query, |_| self.time().next_stamp(&self.voter_sets()), deadline).await? {
                 Ok((header, body)) => {
                     self.record_hits_for_eviction(query, &body);
                     return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));
@@ -233,8 +255,61 @@ impl Shard {
         query: &Q,
         deadline: Instant,
     ) -> Result<(ResponseHeader, Q::Body), ShardReadError> {
-        let found = query.look_up(self, |state| Some(state.now()), deadline).await?;
+        let found = self.look_up_unlocked(query, |state| Some(state.now()), deadline).await?;
         Ok(found.expect("what exists now is not due"))
+    }
+
+    /// Looks up, once its slots are not locked.
+    pub(super) async fn look_up_unlocked<Q: ReadQuery>(
+        &self,
+        query: &Q,
+        stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send + Copy,
+        deadline: Instant,
+    ) -> UnconfirmedReadResult<Q::Body> {
+        loop {
+            match query.look_up(self, stamp, deadline).await {
+                Err(ShardReadError::Locked) => {}
+                found => return found,
+            }
+            Box::pin(self.wait_for_finish(deadline)).await?;
+        }
+    }
+
+    /// Returns a view of the state, once `check` finds no lock in it.
+    pub(crate) async fn unlocked_view(
+        &self,
+        check: impl Fn(&ShardStateMachine) -> Result<(), SlotUnavailable>,
+        deadline: Instant,
+    ) -> Result<ShardStateMachine, ShardReadError> {
+        loop {
+            let view = self.read_applied_state().state.clone();
+            match check(&view) {
+                Err(SlotUnavailable::Locked) => drop(view),
+                checked => return Ok(checked.map(|()| view)?),
+            }
+            self.wait_for_finish(deadline).await?;
+        }
+    }
+
+    /// Returns the commit whose part the replica has prepared, if any.
+    pub(crate) fn prepared_commit(&self) -> Option<CommitId> {
+        self.read_applied_state().state.prepared_part().map(|part| part.id)
+    }
+
+    /// Waits until the part that is prepared now, if any, is finished.
+    pub(crate) async fn wait_for_finish(&self, deadline: Instant) -> Result<(), ShardReadError> {
+        let (prepared, mut progress) = (self.prepared_commit(), self.watch_progress());
+        let finished = progress.wait_for(|_| prepared.is_none() || self.prepared_commit() != prepared);
+        // A leader that is cut off would never learn of it, while the next one has.
+        let deposed =
+            async { if self.is_leader() { self.wait_leadership_change().await } else { std::future::pending().await } };
+        tokio::select! {
+            biased;
+            finished = tokio::time::timeout_at(deadline, finished) => {
+                finished.or(Err(ShardReadError::Locked))?.map(drop).or(Err(ShardReadError::Halted))
+            }
+            () = deposed => Err(ShardReadError::NotLeader),
+        }
     }
 
     /// Runs a slow read on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
@@ -263,8 +338,9 @@ impl Shard {
 
     /// Counts reads as hits or misses.
     pub(crate) fn count_hits_and_misses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
-        let misses = Q::hit_flags(body).filter(|is_hit| !is_hit).count();
-        self.inner.counts.record_lookups(Q::hit_flags(body).count() as u64, misses as u64);
+        let counted = Q::hit_flags(body).enumerate().filter(|(index, _)| query.is_counted(*index));
+        let (reads, misses) = counted.fold((0, 0), |sum, (_, is_hit)| (sum.0 + 1, sum.1 + u64::from(!is_hit)));
+        self.inner.counts.record_lookups(reads, misses);
         self.record_namespace_reads(query, body);
     }
 
@@ -319,9 +395,7 @@ fn run_read_commands(
     context: CommandLimitsAndSeed,
 ) -> UnconfirmedReadResult<Vec<RedisReply>> {
     let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
-    let outputs = state.run_reads(calls, now, context);
-    let outputs = outputs.map_err(|error| ShardReadError::NotOwner(error.epoch))?;
-    Ok(outputs.map(|outputs| (header, outputs)))
+    Ok(state.run_reads(calls, now, context)?.map(|outputs| (header, outputs)))
 }
 
 fn get_key(
@@ -349,8 +423,8 @@ fn get_if_slot_owned<'a>(
 ) -> Result<Option<&'a StoredKeyValue>, ShardReadError> {
     match state.get(key) {
         Ok(stored) => Ok(stored),
-        Err(_) if Mutant::StaleSlotMap.is_enabled() => Ok(None),
-        Err(error) => Err(ShardReadError::NotOwner(error.epoch)),
+        Err(SlotUnavailable::NotOwner { .. }) if Mutant::StaleSlotMap.is_enabled() => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 

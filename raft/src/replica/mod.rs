@@ -49,6 +49,7 @@ mod recency;
 pub mod response;
 pub mod rpc;
 pub mod snapshots;
+pub(crate) mod stages;
 pub mod time;
 pub mod types;
 pub mod waits;
@@ -157,6 +158,7 @@ struct ShardInner {
     log: GroupLog,
     snapshots: ShardSnapshots,
     proposer: Proposer,
+    stages: stages::OpenStages,
     reads: PendingReadQueue,
     long_reads: Arc<Semaphore>,
     /// Held while scripts are tried on a copy of the state.
@@ -227,8 +229,7 @@ impl Shard {
             parts.pacer,
             Arc::clone(&eviction),
         );
-        let (leases, lease_asked) = coalescing_channel();
-        let (indexes, index_asked) = coalescing_channel();
+        let ((leases, lease_asked), (indexes, index_asked)) = (coalescing_channel(), coalescing_channel());
         let suspend_detector = SuspendDetector::new(time.system_clock());
         let shard = Self {
             inner: Arc::new(ShardInner {
@@ -242,6 +243,7 @@ impl Shard {
                 log,
                 snapshots,
                 proposer,
+                stages: stages::OpenStages::default(),
                 reads: PendingReadQueue::new(parts.reads_wait),
                 long_reads: parts.long_reads,
                 script_trial: Arc::default(),

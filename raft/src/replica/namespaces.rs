@@ -26,9 +26,9 @@ impl Shard {
         if namespaces.is_empty() {
             return;
         }
-        let count = |position: usize, db: Database, key: &[u8], is_hit: bool| {
+        let count = |is_counted: bool, db: Database, key: &[u8], is_hit: bool| {
             let Ok(index) = namespaces.settings().binary_search_by_key_prefix(&db.sort_key(key)) else { return };
-            if position == 0 {
+            if is_counted {
                 self.inner.counts.record_namespace_lookup(namespaces.settings(), index, is_hit);
             }
             if is_hit && namespaces.needs_access_stats_now(index) && self.is_leader() {
@@ -36,7 +36,9 @@ impl Shard {
             }
         };
         for (index, is_hit) in Q::hit_flags(body).enumerate() {
-            query.keys(index).enumerate().for_each(|(position, key)| count(position, query.db(index), key, is_hit));
+            query.keys(index).enumerate().for_each(|(position, key)| {
+                count(position == 0 && query.is_counted(index), query.db(index), key, is_hit)
+            });
         }
     }
 

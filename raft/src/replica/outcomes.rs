@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, Revision};
-use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
+use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteId, WriteTag};
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ impl WriteOutcomes {
         for TaggedCommand { position, tag, result } in tags {
             let reply = &replies[usize::from(*position)];
             let result = match (result, &reply.result) {
-                (TaggedResult::OfScript(result), _) => Some(WriteResult::clone(result)),
+                (TaggedResult::Precomputed(result), _) => Some(WriteResult::clone(result)),
                 (TaggedResult::TooLarge, _) => None,
                 (TaggedResult::OfCommand, LogCommandResult::Write(result)) => Some(result.clone()),
                 // It was refused, and may be sent again.
@@ -142,19 +142,14 @@ impl SenderOutcomes {
 }
 
 fn approx_bytes(result: Option<&AppliedResult>) -> usize {
-    let heap_bytes = |result: &KeyCommandResult| match result {
-        KeyCommandResult::Output(reply) => reply.approx_bytes(),
-        KeyCommandResult::Found(found) => found.as_ref().map_or(0, |it| it.value.as_bytes().len()),
-        KeyCommandResult::Stored { .. } | KeyCommandResult::Deleted { .. } | KeyCommandResult::Incremented(_) => 0,
-    };
-    let results = result.map_or(&[][..], |(result, ..)| result.results());
-    size_of::<AppliedResult>() + size_of_val(results) + results.iter().map(heap_bytes).sum::<usize>()
+    size_of::<AppliedResult>() + result.map_or(0, |(result, ..)| result.approx_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::LeaderTerm;
     use steadfast_state::entry::call::RedisReply;
+    use steadfast_state::entry::reply::KeyCommandResult;
 
     use super::*;
 

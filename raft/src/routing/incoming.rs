@@ -13,6 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
+use super::cross_shard::participant::ParticipantRequest;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, request_tag};
 use super::leader::LeaderQuery;
@@ -36,6 +37,7 @@ pub(super) enum ForwardedRequest {
     Tagged(TaggedWrite<WriteRequest>),
     Outcome(OutcomeQuery),
     Leader(LeaderQuery),
+    Participant(ParticipantRequest),
 }
 
 impl ForwardedRequest {
@@ -50,12 +52,13 @@ impl ForwardedRequest {
             }
             request_tag::REQUEST_WRITE => match decode_known_command(&mut input)? {
                 LogCommand::Write(request) if request.slot().is_some() => Self::Write(request),
-                LogCommand::Write(_) | LogCommand::OwnSlots { .. } | LogCommand::Meta(_) => {
+                LogCommand::Write(_) | LogCommand::OwnSlots { .. } | LogCommand::Meta(_) | LogCommand::TwoPhase(_) => {
                     return Err(wrong_kind);
                 }
             },
             request_tag::REQUEST_CHANGE => match (input.read()?, decode_known_command(&mut input)?) {
                 (_, LogCommand::Write(request)) if request.slot().is_some() => return Err(wrong_kind),
+                (_, LogCommand::TwoPhase(_)) => return Err(wrong_kind),
                 (shard, LogCommand::Write(request)) => Self::Keyless(KeylessWriteRequest { shard, request }),
                 (shard, command) => Self::Change(ShardAdminCommandRequest { shard, command }),
             },
@@ -65,6 +68,7 @@ impl ForwardedRequest {
             },
             request_tag::OUTCOME => Self::Outcome(input.read()?),
             request_tag::LEADER => Self::Leader(LeaderQuery(input.read()?)),
+            request_tag::PARTICIPANT => Self::Participant(input.read()?),
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
                 let (shard, is_stale) = (input.read()?, tag == request_tag::REQUEST_STALE_SCAN);
@@ -85,6 +89,7 @@ impl ForwardedRequest {
             | Self::Tagged(TaggedWrite { shard, .. })
             | Self::Outcome(OutcomeQuery { shard, .. })
             | Self::Leader(LeaderQuery(shard))
+            | Self::Participant(ParticipantRequest { shard, .. })
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
             Self::MapVersion => Some(ShardId::META),
         }
@@ -100,6 +105,7 @@ fn decode_known_command(input: &mut Bytes) -> Result<LogCommand, DecodeError> {
 
 impl RequestRouter {
     pub(crate) async fn handle_forward(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        let Some(body) = self.large_requests.add(body)? else { return Ok(Bytes::new()) };
         let (request, left) = ForwardedRequest::decode(body)
             .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
         // A shard checks that it owns a key. It cannot see whether a change was meant for another.
@@ -120,6 +126,7 @@ impl RequestRouter {
             }
             ForwardedRequest::Outcome(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, deadline).await,
+            ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
         })
     }

@@ -1,5 +1,6 @@
 //! Request routing. [`RequestRouter::route_and_serve_with_retries`] takes a [request](request::ShardRequest) to the leader of its shard, here
 //! or on a peer. [`resend`] takes a write across a failover, and [`confirm`] batches the quorum checks of reads.
+//! [`cross_shard`] commits requests whose keys are on several shards.
 //!
 //! This file has the requests to the meta shard. They return once the local table has caught up.
 
@@ -12,6 +13,8 @@ use steadfast_state::entry::meta::MetaCommand;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+use self::cross_shard::queue::CoordinatorQueue;
+use self::forward::pieces::RequestJoiner;
 use self::leader::RemoteLeaders;
 use self::read::ClusterMapVersionRequest;
 use self::resend::PendingWrites;
@@ -22,6 +25,7 @@ use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 
 pub(crate) mod confirm;
+pub(crate) mod cross_shard;
 pub(crate) mod forward;
 mod incoming;
 mod leader;
@@ -40,6 +44,8 @@ pub(crate) struct RequestRouter {
     leaders: Arc<LeaderBalancer>,
     remote_leaders: RemoteLeaders,
     pending_writes: PendingWrites,
+    pub(crate) coordinator: CoordinatorQueue,
+    large_requests: RequestJoiner,
     /// A permit for each response to a peer that exceeds a frame.
     large_responses: Arc<Semaphore>,
 }
@@ -48,7 +54,9 @@ impl RequestRouter {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
         let large_responses = Arc::new(Semaphore::new(limits::LARGE_RESPONSES_MAX));
         let pending_writes = PendingWrites::new(ctx.directory.current_boot());
-        Self { ctx, replicas, leaders, remote_leaders: RemoteLeaders::default(), pending_writes, large_responses }
+        let large_requests = RequestJoiner::new(ctx.config.settings.request_limits);
+        let (remote_leaders, coordinator) = Default::default();
+        Self { ctx, replicas, leaders, remote_leaders, pending_writes, coordinator, large_requests, large_responses }
     }
 
     /// Waits until this node's map is at least what the meta shard had when this was called.

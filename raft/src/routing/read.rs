@@ -228,12 +228,13 @@ impl RequestRouter {
         Ok(response)
     }
 
-    fn map_read_error(&self, replica: &Shard, failure: ShardReadError) -> ServeAttemptError {
+    pub(super) fn map_read_error(&self, replica: &Shard, failure: ShardReadError) -> ServeAttemptError {
         let (shard, node) = (replica.group().shard, self.ctx.node_id());
         match failure {
             ShardReadError::NotLeader | ShardReadError::Deadline | ShardReadError::NotOwner(_) => {
                 ServeAttemptError::Retry(None)
             }
+            ShardReadError::Locked => RequestRefusal::Overloaded { bound: InflightLimitKind::Locks }.into(),
             ShardReadError::Overloaded => RequestRefusal::Overloaded { bound: InflightLimitKind::Reads }.into(),
             ShardReadError::TooStale(staleness) => {
                 RequestRefusal::TooStale { shard, node, staleness_ms: staleness.map(to_millis) }.into()

@@ -42,7 +42,7 @@ const LEADER_AGE_MAX: Duration = Duration::from_secs(1);
 /// The same after a refusal.
 const RETRY_LEADER_AGE_MAX: Duration = Duration::from_millis(20);
 
-/// One attempt of a write.
+/// One attempt of a write. One for shard 0 spans shards, and is coordinated there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TaggedWrite<R> {
     pub(crate) shard: ShardId,
@@ -121,6 +121,12 @@ impl Attempt<'_> {
 }
 
 impl RequestRouter {
+    /// Returns the leader that an attempt should go to, with its term.
+    pub(super) async fn leader_for(&self, attempt: Attempt<'_>) -> Option<LogPosition> {
+        let age_max = if attempt.tries == 0 { LEADER_AGE_MAX } else { RETRY_LEADER_AGE_MAX };
+        self.find_leader(attempt.target, age_max, attempt.deadline).await
+    }
+
     /// Sends a write once. If no answer comes, finds out what became of it.
     pub(super) async fn attempt_tagged(
         &self,
@@ -131,8 +137,7 @@ impl RequestRouter {
         if target.local_replica.is_none() {
             self.check_has_map_and_not_stopping(target)?;
         }
-        let age_max = if attempt.tries == 0 { LEADER_AGE_MAX } else { RETRY_LEADER_AGE_MAX };
-        let (Some(shard), Some(sent_after)) = (target.shard, self.find_leader(target, age_max, deadline).await) else {
+        let (Some(shard), Some(sent_after)) = (target.shard, self.leader_for(attempt).await) else {
             return Err(ServeAttemptError::Retry(None));
         };
         let pending = self.pending_writes.begin(self.ctx.node_id(), shard);
@@ -179,6 +184,9 @@ impl ShardRequest for TaggedWrite<&WriteRequest> {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        if self.shard == ShardId::META {
+            return Box::pin(router.coordinate(shard, self.request, self.tag, deadline)).await;
+        }
         router.serve_write(shard, self.request, Some(self.tag), deadline).await
     }
 

@@ -18,6 +18,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_state::entry::meta::GroupCreationPhase;
 use tokio::time::Instant;
@@ -30,6 +32,8 @@ use super::request::{
 use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
+use crate::sys::runtime;
+use crate::transport::frame::BODY_BYTES_MAX;
 use crate::transport::frame::PeerRequestKind;
 use crate::transport::link::PeerResponseError;
 use crate::transport::peer::PeerHandle;
@@ -238,7 +242,11 @@ impl RequestRouter {
         let Some(peer) = self.ctx.transport().peer(node) else {
             return Err(ServeAttemptError::Retry(None));
         };
-        let body = forward::encode_request(request, left);
+        let mut body = forward::encode_request(request, left);
+        if BODY_BYTES_MAX < body.len() {
+            let last = Box::pin(tokio::time::timeout_at(deadline, send_all_but_last_piece(&peer, group, body))).await;
+            body = last.ok().flatten().ok_or(ServeAttemptError::Retry(None))?;
+        }
         let Ok(waiting) = peer.request(PeerRequestKind::Forward, group, body) else {
             return Err(ServeAttemptError::Retry(None));
         };
@@ -308,4 +316,14 @@ impl RequestRouter {
         }
         RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) }
     }
+}
+
+/// Returns the frame that completes a large request. `None`: the peer did not take an earlier one.
+async fn send_all_but_last_piece(peer: &PeerHandle, group: GroupId, body: Bytes) -> Option<Bytes> {
+    let mut pieces = forward::pieces::split_request(runtime::task_rng().random(), body);
+    let mut last = pieces.next()?;
+    for next in pieces {
+        peer.request(PeerRequestKind::Forward, group, std::mem::replace(&mut last, next)).ok()?.await.ok()?;
+    }
+    Some(last)
 }

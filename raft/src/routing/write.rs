@@ -6,6 +6,7 @@ use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, codec};
 use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
@@ -132,7 +133,9 @@ impl ShardRequest for ShardAdminCommandRequest {
         match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
             LogCommandResult::Owned { epoch } => Ok((epoch, false)),
             LogCommandResult::Meta { version, changed } => Ok((version, changed)),
+            LogCommandResult::Locked => Err(ServeAttemptError::Retry(None)),
             LogCommandResult::Write(_)
+            | LogCommandResult::TwoPhase { .. }
             | LogCommandResult::WrongShard { .. }
             | LogCommandResult::OverLimit(_)
             | LogCommandResult::NoUpload => {
@@ -211,10 +214,12 @@ impl RequestRouter {
             self.propose(shard, LogCommand::Write(request), tag, deadline).await?;
         let body = match result {
             LogCommandResult::Write(result) => result,
-            LogCommandResult::WrongShard { .. } => return Err(ServeAttemptError::Retry(None)),
+            LogCommandResult::WrongShard { .. } | LogCommandResult::Locked => {
+                return Err(ServeAttemptError::Retry(None));
+            }
             LogCommandResult::OverLimit(violation) => return Err(RequestRefusal::OverLimit(violation).into()),
             LogCommandResult::NoUpload => return Err(overloaded_error(InflightLimitKind::Uploads)),
-            LogCommandResult::Owned { .. } | LogCommandResult::Meta { .. } => {
+            LogCommandResult::Owned { .. } | LogCommandResult::Meta { .. } | LogCommandResult::TwoPhase { .. } => {
                 unreachable!("no write has these results")
             }
         };
@@ -244,6 +249,9 @@ impl RequestRouter {
         let (id, started) = (shard.group().shard, Instant::now());
         let room = self.admit_write(shard, &command).await?;
         shard.write(command, tag, room, deadline).await.map_err(|error| match error {
+            ProposalError::ExpiredInQueue if shard.prepared_commit().is_some() => {
+                overloaded_error(InflightLimitKind::Locks)
+            }
             // A majority is there: what held it up were the writes before it.
             ProposalError::ExpiredInQueue if self.replicas.is_confirmed_leader(shard) => {
                 overloaded_error(InflightLimitKind::Proposals)
@@ -267,10 +275,16 @@ impl RequestRouter {
 
     /// Decides whether a command may be proposed at all.
     async fn admit_write(&self, shard: &Shard, command: &LogCommand) -> Result<WalReservation, RequestRefusal> {
-        let node = self.ctx.node_id();
         self.replicas.check_write_fits_in_memory(shard, command).await?;
-        let bytes = codec::command_encoded_len(command) as u64;
-        self.ctx.directory.wal().reserve_for_proposal(bytes).map_err(|full| match full {
+        let ends_commit = matches!(command, LogCommand::TwoPhase(TwoPhaseStep::Finish { .. }));
+        self.reserve_log(codec::command_encoded_len(command), ends_commit)
+    }
+
+    /// An entry that `ends_commit` may use what is kept free for followers, so that a full log leaves no key locked.
+    pub(super) fn reserve_log(&self, bytes: usize, ends_commit: bool) -> Result<WalReservation, RequestRefusal> {
+        let (node, wal, bytes) = (self.ctx.node_id(), self.ctx.directory.wal(), bytes as u64);
+        let room = if ends_commit { wal.reserve_for_follower_append(bytes) } else { wal.reserve_for_proposal(bytes) };
+        room.map_err(|full| match full {
             WalFullError::Log => RequestRefusal::LogFull { node },
             WalFullError::Disk => {
                 self.leaders.notify_disk_full();
@@ -280,6 +294,6 @@ impl RequestRouter {
     }
 }
 
-fn overloaded_error(bound: InflightLimitKind) -> ServeAttemptError {
+pub(super) fn overloaded_error(bound: InflightLimitKind) -> ServeAttemptError {
     RequestRefusal::Overloaded { bound }.into()
 }

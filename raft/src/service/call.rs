@@ -87,7 +87,7 @@ impl Node {
                 sort::check_patterns_stay_in_slot(&call.args, first)?;
             }
             if is_apart {
-                return Err(CROSSSLOT);
+                return Err(CROSSSLOT.with_suffix(self.cross_slot_hint()));
             }
         }
         Ok(sort::to_sort_ro_unless_store(call))
@@ -95,12 +95,12 @@ impl Node {
 
     /// Returns the call by which a transaction runs a command about all keys in its place among the others.
     pub fn keyspace_call(&self, db: Database, words: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        let why = if !self.allows_cross_slot() {
-            "it concerns all keys, which takes a cluster with one shard and the port of --redis"
+        let why = if self.forwarding != ForwardingMode::Proxy {
+            "it concerns all keys, which takes the port of --redis"
         } else if self.cluster_release() == ReleaseVersion::V0_2 {
             "that needs release 0.3 on all nodes"
         } else {
-            let call = keyless_call(&commands::script::KEYSPACE, db, words);
+            let call = RedisCall::of(&commands::script::KEYSPACE, db, words);
             return commands::validate_call(&call, ReleaseVersion::LATEST).map(|_| call);
         };
         let name = words[0].to_ascii_lowercase();
@@ -116,20 +116,13 @@ impl Node {
         }
     }
 
-    /// Whether one shard has all keys, so that any can change atomically. False for clients that
-    /// route by slot themselves.
-    pub fn allows_cross_slot(&self) -> bool {
-        self.forwarding == ForwardingMode::Proxy
-            && self.inner.replicas.all_data_shard_ids_in_cluster().is_ok_and(|shards| shards.len() == 1)
-    }
-
     /// Returns which shard should own each slot, as of now. None does while the map is not known.
     pub fn slot_to_shard_fn(&self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
         let table = self.inner.ctx.routing_table();
         move |slot| table.shard_for_slot(slot)
     }
 
-    /// Runs parsed calls atomically on one shard, leaving `calls` unchanged. If all are reads, `consistency` applies,
+    /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies,
     /// and as many run as fit into one response, at least one.
     pub async fn run_calls(
         &self,
@@ -143,6 +136,14 @@ impl Node {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         self.check_calls_supported(calls.iter())?;
         self.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+        if self.spans_shards(calls.iter().flat_map(RedisCall::keys), calls.iter()) {
+            if let Some(response) = Box::pin(self.read_across_shards(calls, consistency, deadline)).await? {
+                return Ok(response);
+            }
+            // Several would share a limit on their replies.
+            let count = calls.iter().take_while(|call| call.reply_bytes_max() == 0).count().max(1);
+            return Box::pin(self.log_calls(&mut calls[..count].to_vec(), deadline)).await;
+        }
         // Reads that exceed a frame cannot be forwarded. A replica here serves them, or else the log.
         let stays_here = self.forwarding == ForwardingMode::Proxy
             && limits::FRAME_BYTES_MAX / 2 < calls.iter().map(RedisCall::encoded_bytes).sum();
@@ -156,7 +157,7 @@ impl Node {
         response
     }
 
-    async fn log_calls(
+    pub(super) async fn log_calls(
         &self,
         calls: &mut Vec<RedisCall>,
         deadline: Instant,
@@ -175,7 +176,7 @@ impl Node {
         Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
     }
 
-    /// Runs calls of one shard as `EXEC` does. `None`: a watched key has changed, even if it was changed back.
+    /// Runs calls as `EXEC` does. `None`: a watched key has changed, even if it was changed back.
     /// If a limit undid them, there is one reply for all: see [`steadfast_state::limit::find_abort_error`].
     pub async fn exec_transaction(
         &self,
@@ -275,7 +276,7 @@ impl Node {
             vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
         };
         let dbs = self.databases().filter(|it| db.is_none_or(|db| db == *it));
-        let calls = dbs.map(|db| keyless_call(&DELPREFIX, db, args.clone())).collect();
+        let calls = dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect();
         let (mut sum, mut has_more) = (0, false);
         for output in self.run_on_shard(shard, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
@@ -295,7 +296,7 @@ impl Node {
         let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(db, &DBSIZE)?;
         let counts =
-            shards.into_iter().map(|it| self.run_on_shard(it, vec![keyless_call(&DBSIZE, db, Vec::new())], deadline));
+            shards.into_iter().map(|it| self.run_on_shard(it, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline));
         let counts = try_join_all(counts).await?;
         let count = |output: &RedisReply| {
             let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
@@ -314,7 +315,7 @@ impl Node {
             let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
             let args = vec![number.cast_signed().to_string().into()];
             let shard = shards.swap_remove(at);
-            let calls = vec![keyless_call(&RANDOMKEY, db, args)];
+            let calls = vec![RedisCall::of(&RANDOMKEY, db, args)];
             if let Some(RedisReply::Bytes(key)) = self.run_on_shard(shard, calls, deadline).await?.pop() {
                 return Ok(Some(key));
             }
@@ -335,9 +336,4 @@ impl Node {
             Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await?;
         Ok(response.body.into_call_replies().expect("it has no conditions"))
     }
-}
-
-fn keyless_call(operation: &commands::CommandSpec, db: Database, args: Vec<Bytes>) -> RedisCall {
-    let (operation, _) = commands::CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-    RedisCall { operation, db, args }
 }

@@ -30,7 +30,7 @@ impl Node {
     ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
         self.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
         if key.is_extended() {
-            Box::pin(self.check_extended_keys_supported(deadline)).await?;
+            Box::pin(self.check_release_0_3(deadline)).await?;
         }
         self.inner
             .router
@@ -38,7 +38,7 @@ impl Node {
             .await
     }
 
-    /// Runs a request, which may be lent, on the shard of its keys. Of a batch's options, the caller sets only
+    /// Runs a request, which may be lent, on the shards of its keys. Of a batch's options, the caller sets only
     /// `is_transaction`, and a higher limit on replies: the others are filled in here.
     ///
     /// # Panics
@@ -54,17 +54,22 @@ impl Node {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.check_calls_supported(request.calls())?;
         }
-        if request.has_extended_key() {
-            Box::pin(self.check_extended_keys_supported(deadline)).await?;
+        if request.has_extended_key() || request.is_transaction_across_slots() {
+            Box::pin(self.check_release_0_3(deadline)).await?;
         }
         let script_rights = self.authorize(|rights| {
             rights.check_request(request)?;
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
+        let may_cross_shards = request.has_scripts()
+            && ReleaseVersion::V0_3 <= self.cluster_release()
+            && self.allows_cross_slot()
+            && !self.has_one_shard();
         if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
             let output_bytes_max = options.output_bytes_max;
-            *options = BatchExecutionContext { is_transaction, script_rights, ..self.new_batch_context() };
+            *options =
+                BatchExecutionContext { is_transaction, script_rights, may_cross_shards, ..self.new_batch_context() };
             options.output_bytes_max = options.output_bytes_max.max(output_bytes_max);
             // The log would not have these, and a leader must not run scripts by other rules than it logs.
             if options.release < ReleaseVersion::V0_3 {
@@ -76,11 +81,17 @@ impl Node {
                 }
             }
         }
-        let mut response = if request.encoded_len() <= limits::VALUE_BYTES_MAX {
+        let spans_shards = self.spans_shards(request.keys(), request.calls());
+        let mut response = if spans_shards {
+            Box::pin(self.write_across_shards(request, deadline)).await?
+        } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
             self.send_write(request, deadline).await?
         } else {
             Box::pin(self.write_large(request, deadline)).await?
         };
+        if may_cross_shards && !spans_shards {
+            response = Box::pin(self.reroute_scripts(request, response, deadline)).await?;
+        }
         if request.has_scripts() {
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
@@ -114,8 +125,9 @@ impl Node {
         self.inner.ctx.routing_table().cluster_map().release()
     }
 
-    /// Refuses empty keys, long keys and databases other than 0 until all nodes know them (decision 7).
-    pub async fn check_extended_keys_supported(&self, deadline: Instant) -> Result<(), RequestError> {
+    /// Refuses what 0.2 lacks, such as long keys, databases and requests across shards, until all nodes know it
+    /// (decision 7).
+    pub async fn check_release_0_3(&self, deadline: Instant) -> Result<(), RequestError> {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         if self.cluster_release() < ReleaseVersion::V0_3 {
             return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
@@ -124,7 +136,7 @@ impl Node {
     }
 
     pub(super) async fn check_db_supported(&self, db: Database, deadline: Instant) -> Result<(), RequestError> {
-        if db == Database::ZERO { Ok(()) } else { self.check_extended_keys_supported(deadline).await }
+        if db == Database::ZERO { Ok(()) } else { self.check_release_0_3(deadline).await }
     }
 
     /// Checks calls again that may have been validated before a new cluster had recorded its release.

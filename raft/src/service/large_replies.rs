@@ -14,7 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ReleaseVersion, ShardId, Slot};
+use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::glob::literal_prefix;
+use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
@@ -25,6 +27,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
+use super::cross_shard::READ_ATTEMPTS_MAX;
 use super::views::{CollectionViewError, ReplyView};
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::read::paged::PagedQuery;
@@ -146,12 +149,50 @@ impl Node {
         deadline: Instant,
     ) -> Result<ShardResponse<ReplyStream>, Failure> {
         self.authorize(|rights| rights.check_call(&call)).map_err(CollectionViewError::from)?;
+        if self.spans_shards(call.keys(), std::iter::once(&call)) {
+            return Box::pin(self.stream_across_shards(call, consistency, deadline)).await;
+        }
         let shard = self.shard_of_slot(call.slot().expect("a client's read concerns a key"))?;
         let opened = self.open_reply_view((shard, PagedQuery::Call(call)), consistency, &[], deadline).await?;
         if let Some(ReplyPart::Whole(RedisReply::Failed(why))) = opened.body.peek() {
             return Err(why.clone());
         }
         Ok(opened.map(|view| ReplyStream::new(vec![view], [ReplyStep::Copy { view: 0, count: 1 }])))
+    }
+
+    /// Opens the values of an `MGET` between two equal [versions](super::cross_shard) of its keys.
+    async fn stream_across_shards(
+        &self,
+        mget: RedisCall,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<ReplyStream>, Failure> {
+        let owner_of = |key: &[u8]| self.shard_of_slot(Slot::for_key_bytes(key)).unwrap_or(ShardId::META);
+        let Some((parts, ReplyMerge::Values(_))) = mget.split(owner_of) else {
+            return Err(Failure::limit_exceeded(
+                "the answer would be too large for keys of several shards; ask for less, or give them a common {tag}",
+            ));
+        };
+        let versions: Vec<_> = parts.into_iter().map(|(_, it)| RedisCall::of(&KEYVERSION, it.db, it.args)).collect();
+        let read_versions = || async {
+            let read = self.read_versions(&versions, consistency, deadline).await;
+            read.map_err(|error| CollectionViewError::Unavailable(error.to_string()))
+        };
+        for _ in 0..=READ_ATTEMPTS_MAX {
+            let (mut before, items) =
+                (read_versions().await?, mget.args.iter().cloned().map(MgetItem::Unread).collect());
+            let stream =
+                self.stream_values(RedisCall { args: Vec::new(), ..mget }, items, consistency, deadline).await?;
+            if read_versions().await?.iter().zip(&before).all(|(after, before)| after.body == before.body) {
+                return Ok(before.swap_remove(0).map(|_| stream));
+            }
+        }
+        let mut calls = vec![mget];
+        let logged = self.log_calls(&mut calls, deadline).await;
+        let logged = logged.map_err(|error| CollectionViewError::Unavailable(error.to_string()))?;
+        Ok(logged.map(|replies| {
+            ReplyStream::new(Vec::new(), replies.into_iter().map(|it| ReplyStep::Part(ReplyPart::Whole(it))))
+        }))
     }
 
     /// Completes an `MGET`, of which `mget` is any part. The unread keys of a shard are read at one instant.

@@ -26,6 +26,7 @@ use crate::node::directory::{self, DataDirectory};
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::{LocalReplicas, LogOwnerReplicaByGroup};
 use crate::node::{NodeConfig, NodeIo, NodeStartError};
+use crate::routing::cross_shard::{commit, recovery};
 use crate::routing::{RequestRouter, confirm};
 use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::sys::runtime::{self, Task};
@@ -188,6 +189,7 @@ impl NodeInner {
             membership,
             feed,
             scripts: ScriptCache::default(),
+            known_scripts: Default::default(),
             views: CollectionViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyTurns::default(),
             upload_bytes: Semaphore::new(ctx().config.settings.request_limits.request_bytes_max),
@@ -242,6 +244,8 @@ impl NodeInner {
         self.spawn(|inner| async move { inner.leaders.run_balancer().await });
         self.spawn(settings::run_namespace_and_evict_loop);
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
+        self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));
+        self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {

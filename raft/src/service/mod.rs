@@ -7,6 +7,7 @@ pub mod access;
 mod admin;
 pub mod blocking;
 pub mod call;
+pub mod cross_shard;
 pub mod cursors;
 pub(crate) mod dispatch;
 pub(crate) mod kv;
@@ -28,6 +29,7 @@ use std::sync::{Arc, Mutex};
 use steadfast_codec::types::ClusterId;
 use tokio::sync::Semaphore;
 
+use self::cross_shard::KnownScripts;
 use self::large_replies::LargeReplyTurns;
 use self::lifecycle::WalWriterHandle;
 use self::pubsub::PubSubBroker;
@@ -66,6 +68,7 @@ pub(crate) struct NodeInner {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) channels: PubSubBroker,
     pub(crate) scripts: ScriptCache,
+    pub(crate) known_scripts: KnownScripts,
     pub(crate) views: CollectionViewStore,
     pub(crate) large_replies: LargeReplyTurns,
     /// A permit for each byte that this node may upload at once.

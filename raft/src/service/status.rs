@@ -207,6 +207,7 @@ impl Node {
         self.inner.monitor.register_shard_metrics(&mut registry);
         self.inner.monitor.register_shard_counters(&mut registry);
         self.inner.monitor.register_histograms(&mut registry);
+        self.inner.router.coordinator.stats.register(&mut registry);
         self.register_namespace_metrics(&mut registry);
         let mut text = String::new();
         encode(&mut text, &registry).expect("a string takes what is written to it");

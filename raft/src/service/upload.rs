@@ -12,6 +12,7 @@ use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::{ReleaseVersion, ValueTooLong};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, Upload, WriteRequest};
+use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
@@ -67,18 +68,9 @@ impl Node {
         // Rights are for the leader, and never logged.
         let rights = request.batch_options_mut().and_then(|options| options.script_rights.take());
         let bytes = request.encoded_len();
-        self.check_limits(request, bytes)
-            .map_err(|why| RequestRefusal::TooLarge { why })
-            .map_err(RequestError::NotApplied)?;
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let mut staged = None;
-        if limits::COMMAND_BYTES_MAX < bytes {
-            // This bounds the copies here, and what this node has the shards stage.
-            let permits = u32::try_from(bytes.min(self.tuning().request_limits.request_bytes_max));
-            let permit = self.inner.upload_bytes.acquire_many(permits.expect("a request is bounded"));
-            let permit = timeout_at(deadline, permit).await.or(Err(NO_ROOM))?.expect("nothing closes it");
-            staged = Some((permit, request.to_bytes()));
-        }
+        let permit = self.admit_large_request(request, bytes, deadline).await?;
+        let staged = permit.map(|permit| (permit, request.to_bytes()));
         if let Some(options) = request.batch_options_mut() {
             options.script_rights = rights;
         }
@@ -96,6 +88,23 @@ impl Node {
             drop(discarded.inspect_err(|error| tracing::debug!(%error, "an upload is left to expire")));
         }
         result
+    }
+
+    /// Checks the limits for a request of this size. If it exceeds an entry, returns a permit: those bound the copies
+    /// here, and what this node has others keep.
+    pub(super) async fn admit_large_request(
+        &self,
+        request: &WriteRequest,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
+        self.check_limits(request, bytes).map_err(|why| RequestError::NotApplied(RequestRefusal::TooLarge { why }))?;
+        if bytes <= limits::COMMAND_BYTES_MAX {
+            return Ok(None);
+        }
+        let permits = u32::try_from(bytes.min(self.tuning().request_limits.request_bytes_max));
+        let permit = self.inner.upload_bytes.acquire_many(permits.expect("a request is bounded"));
+        Ok(Some(timeout_at(deadline, permit).await.or(Err(NO_ROOM))?.expect("nothing closes it")))
     }
 
     /// Checks the size of a request and of its values. Those of calls were checked when they were parsed.

@@ -3,5 +3,6 @@
 
 pub mod clock;
 pub mod disk;
+pub(crate) mod job;
 pub mod net;
 pub mod runtime;

@@ -36,6 +36,7 @@ use crate::transport::link::PeerResponseError;
 
 mod bootstrap;
 mod channels;
+mod cross_shard;
 mod eviction;
 mod failover;
 mod feed;

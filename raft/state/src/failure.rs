@@ -6,7 +6,9 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use bytes::Bytes;
 use steadfast_codec::types::{KeyError, ValueTooLong};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $prefix:literal,)*) => {
@@ -162,6 +164,22 @@ impl fmt::Display for Failure {
 }
 
 impl std::error::Error for Failure {}
+
+/// With its exact kind, for a coordinator that runs calls on other nodes. Kinds are therefore only ever appended.
+impl Encode for Failure {
+    fn put(&self, out: &mut impl ByteSink) {
+        (self.kind as u8).put(out);
+        out.put_bytes32(self.message.as_bytes());
+    }
+}
+
+impl Decode for Failure {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (tag, message): (u8, Bytes) = input.read()?;
+        let (kind, _) = PREFIXES.get(usize::from(tag)).ok_or(DecodeError::UnknownTag { what: "failure", tag })?;
+        Ok(Self::new(*kind, String::from_utf8_lossy(&message).into_owned()))
+    }
+}
 
 impl From<&'static str> for Failure {
     fn from(message: &'static str) -> Self {

@@ -15,6 +15,9 @@ pub(crate) const TOO_MANY_VISITS: Failure = Failure::from_static(
 /// A read found a string that is too long to be returned at once.
 pub(crate) const STRING_REPLY_TOO_LARGE: Failure =
     Failure::from_static(FailureKind::Limit, "the answer would be too large; read it in parts with GETRANGE");
+pub const REPLIES_TOO_LARGE: Failure =
+    Failure::from_static(FailureKind::Limit, "the answers are too large together; this command was not carried out");
+
 /// What the errors about the size of a reply say, in every release. Their kind does not travel between nodes.
 const TOO_LARGE_PHRASES: [&str; 3] =
     ["the answer would be too large", "are too large together", "the answer of the script is too large"];

@@ -177,7 +177,10 @@ fn result_to_outcome(result: &WriteResult, applied: u64) -> BankOutcome {
                 let text = String::from_utf8_lossy(found.value.as_bytes());
                 accounts.push(text.parse().expect("an account holds a number"));
             }
-            KeyCommandResult::Output(_) | KeyCommandResult::Stored { .. } | KeyCommandResult::Deleted { .. } => {
+            KeyCommandResult::Output(_)
+            | KeyCommandResult::OfShard { .. }
+            | KeyCommandResult::Stored { .. }
+            | KeyCommandResult::Deleted { .. } => {
                 panic!("tellers count and read: {result:?}")
             }
         }

@@ -130,6 +130,7 @@ pub(super) async fn handle_txn(
     let asked = txn::TxnParams::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
     let command = txn::parse_txn_body(asked.db, &body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
+    txn::check_slots(&node, &command, deadline).await?;
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 

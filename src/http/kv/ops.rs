@@ -152,6 +152,9 @@ pub(in crate::http) fn to_op_result(result: &KeyCommandResult, header: &Response
             let (value, expires_in_ms) = (Exact(value), left_ms(deadline));
             OpResult::Incr(IncrResult { value, created, revision, expires_in_ms })
         }
+        KeyCommandResult::OfShard { ref result, revision, log_time } => {
+            to_op_result(result, &ResponseHeader { applied: revision, log_time, ..header.clone() })
+        }
         KeyCommandResult::Output(_) => unreachable!("no operation is a call"),
     }
 }

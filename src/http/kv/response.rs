@@ -157,7 +157,9 @@ pub(super) fn render_single_write_response(answer: &ShardResponse<WriteResult>, 
             let expires_in_ms = origin.expires_in(deadline).map(|ttl| ttl.0);
             increment_response(origin, &IncrAnswer { value, created, revision, expires_in_ms })
         }
-        KeyCommandResult::Found(_) | KeyCommandResult::Output(_) => unreachable!("no single command has these"),
+        KeyCommandResult::Found(_) | KeyCommandResult::Output(_) | KeyCommandResult::OfShard { .. } => {
+            unreachable!("no single command has these")
+        }
     }
 }
 
@@ -167,8 +169,8 @@ pub(super) fn render_txn_response(answer: &ShardResponse<WriteResult>, ends_in_m
     match answer.body {
         WriteResult::Executed { succeeded, changed, ref results } => {
             let mut response = json_response(&txn::txn_response(succeeded, changed, results, origin), origin);
-            if changed {
-                add_version_headers(response.headers_mut(), origin.applied, None);
+            if let Some(revision) = txn::shared_revision(changed, origin) {
+                add_version_headers(response.headers_mut(), revision, None);
             }
             response
         }

@@ -1,4 +1,4 @@
-//! `POST /v1/txn`: an atomic transaction on keys of one slot.
+//! `POST /v1/txn`: an atomic transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,10 +9,14 @@ use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
 use steadfast_codec::types::{Database, Revision, Slot};
 use steadfast_raft::node::api::{ForwardingMode, ResponseHeader};
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
+use tokio::time::Instant;
 
 use super::ops::{self, bad_condition_error};
 use super::request;
@@ -58,14 +62,12 @@ pub(super) fn parse_txn_body(db: Database, bytes: &[u8]) -> Result<WriteRequest,
     }
     let conditions = asked.conditions.into_iter().enumerate();
     let checks = conditions.map(|(i, it)| parse_check(db, it, &format!("if[{i}]"))).collect::<Result<_, _>>();
-    let transaction = WriteRequest::transaction(
+    Ok(WriteRequest::transaction(
         checks?,
         parse_txn_ops(db, asked.then, "then")?,
         parse_txn_ops(db, asked.otherwise, "else")?,
         limits::TRANSACTION_READ_BYTES_MAX,
-    );
-    check_single_slot(&transaction)?;
-    Ok(transaction)
+    ))
 }
 
 fn parse_check(db: Database, condition: TxnCondition, place: &str) -> Result<Condition, Box<Problem>> {
@@ -98,17 +100,31 @@ fn parse_txn_ops(db: Database, operations: Vec<Op>, list: &str) -> Result<Vec<Ke
     operations.into_iter().enumerate().map(command).collect()
 }
 
-/// Rejects cross-slot keys, which may be in different shards.
-fn check_single_slot(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
+/// Rejects keys of several slots, unless all nodes run 0.3 and this one may forward the request.
+pub(super) async fn check_slots(
+    node: &Node,
+    transaction: &WriteRequest,
+    deadline: Instant,
+) -> Result<(), Box<Problem>> {
+    const OLD_RELEASE: Result<(), RequestError> = Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+    if !transaction.is_transaction_across_slots() {
+        return Ok(());
+    }
+    let why = match node.forwarding_mode() {
+        ForwardingMode::Proxy if node.check_release_0_3(deadline).await != OLD_RELEASE => return Ok(()),
+        ForwardingMode::Proxy => "a node runs a release before 0.3",
+        ForwardingMode::Redirect | ForwardingMode::Local => "Steadfast-Route forbids forwarding",
+    };
+    Err(cross_slot_problem(transaction, why))
+}
+
+fn cross_slot_problem(transaction: &WriteRequest, why: &str) -> Box<Problem> {
     let mut slots: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
     for key in transaction.keys() {
         let keys = slots.entry(Slot::for_key_bytes(key)).or_default();
         if keys.len() <= NAMED_MAX && !keys.contains(&key) {
             keys.push(key);
         }
-    }
-    if slots.len() == 1 {
-        return Ok(());
     }
     let named = slots.iter().take(NAMED_MAX).map(|(slot, keys)| {
         let names = keys.iter().take(NAMED_MAX).map(|key| key.escape_ascii().to_string()).collect::<Vec<_>>();
@@ -117,8 +133,13 @@ fn check_single_slot(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
     });
     let named = named.collect::<Vec<_>>().join("; ");
     let more = if NAMED_MAX < slots.len() { "; ..." } else { "" };
-    let detail = format!("its keys are in {} slots ({named}{more})", slots.len());
-    Err(ErrorCode::CrossSlot.with_detail(detail))
+    let detail = format!("its keys are in {} slots ({named}{more}), and {why}", slots.len());
+    ErrorCode::CrossSlot.with_detail(detail)
+}
+
+/// Returns the revision of all writes of a transaction. Across shards, each result has that of its own.
+pub(super) fn shared_revision(changed: bool, header: &ResponseHeader) -> Option<Revision> {
+    (changed && header.shard != ShardId::META).then_some(header.applied)
 }
 
 pub(super) fn txn_response(
@@ -128,7 +149,7 @@ pub(super) fn txn_response(
     header: &ResponseHeader,
 ) -> TxnAnswer {
     let results = results.iter().map(|result| ops::to_op_result(result, header)).collect();
-    TxnAnswer { succeeded, revision: changed.then_some(Exact(header.applied.0)), results }
+    TxnAnswer { succeeded, revision: shared_revision(changed, header).map(|it| Exact(it.0)), results }
 }
 
 #[cfg(test)]
@@ -173,17 +194,16 @@ mod tests {
 
     #[test]
     fn cross_slot_error_lists_keys_by_slot() {
-        let problem = assert_refused(
+        let refusal = |json: &str| *cross_slot_problem(&parse_transaction(json).expect("good input"), "so");
+        let problem = refusal(
             r#"{"if": [{"key": "foo", "exists": true}], "then": [{"get": {"key": "bar"}},
             {"get": {"key": "{foo}x"}}, {"get": {"key": "bar"}}]}"#,
-            422,
-            "cross-slot",
         );
-        let expected = "its keys are in 2 slots (slot 5061: bar; slot 12182: foo, {foo}x)";
+        let expected = "its keys are in 2 slots (slot 5061: bar; slot 12182: foo, {foo}x), and so";
         assert_eq!(problem.detail, expected);
         assert!(problem.hint.expect("what to do").contains("{cart7}items"));
         let many: Vec<_> = (0..99).map(|i| format!(r#"{{"get": {{"key": "k{i}"}}}}"#)).collect();
-        let problem = assert_refused(&format!(r#"{{"then": [{}]}}"#, many.join(",")), 422, "cross-slot");
+        let problem = refusal(&format!(r#"{{"then": [{}]}}"#, many.join(",")));
         assert!(problem.detail.len() < 1_000, "{}", problem.detail);
     }
 

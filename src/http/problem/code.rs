@@ -203,9 +203,9 @@ error_codes! {
     CommandFailed = "command-failed", 409, "Nothing was changed",
         advice: "see `detail`; `[\"TYPE\", \"KEY\"]` shows the key's type",
         hint: "read the key to see what is there";
-    /// a transaction's keys are in different slots
+    /// a transaction's keys are in different slots, during an upgrade from 0.2 or with `Steadfast-Route`
     CrossSlot = "cross-slot", 422, "A transaction's keys must be in one slot",
-        advice: "give them the same `{tag}`, or use a batch",
+        advice: "finish the upgrade, leave the header out, or give them the same `{tag}`",
         hint: "give all keys the same hash tag, as in {cart7}items and {cart7}total: only the \
             text in the first braces decides the slot";
     /// the named node's disk is full

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::FailureKind;
+use tokio::time::Instant;
 
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
 use crate::resp::publish::{PendingPublish, is_publish};
@@ -30,7 +31,12 @@ pub(super) async fn handle_exec(
     let (audit, actor) = (Arc::clone(&session.port.authenticator.audit), session.login.actor.clone());
     let mut flush = session.transaction.queued_flush().map(|name| audit.begin_change(&actor, name.to_owned()));
     let reports = session.transaction.take_reports();
-    let executed = session.transaction.exec(&session.port, &session.login.node).await;
+    let (started, port) = (Instant::now(), &session.port);
+    let crosses_shards = session.transaction.crosses_shards(port);
+    let executed = session.transaction.exec(port, &session.login.node).await;
+    if crosses_shards {
+        port.stats().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
+    }
     if let Some(flush) = &mut flush {
         flush.outcome = match &executed {
             Ok(Some(_)) => "applied",

@@ -29,6 +29,7 @@ use crate::memory::ClientMemoryPools;
 mod access;
 mod channels;
 mod commands;
+mod cross_shard;
 mod databases;
 mod keyspace;
 mod large_replies;

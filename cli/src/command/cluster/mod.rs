@@ -40,7 +40,8 @@ pub enum ClusterSubcommand {
         /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
         #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
         nodes: Vec<String>,
-        /// Number of data shards; cannot be changed later
+        /// Number of data shards; cannot be changed later. Choose 1 if there are no more nodes than replicas, or if most
+        /// writes span keys without a common {tag}
         #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
         shards: u32,
         /// Replicas per shard: odd, and at most the number of nodes unless there is only one

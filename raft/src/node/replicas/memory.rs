@@ -6,6 +6,7 @@ use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::machine::MemoryGrowth;
 use steadfast_state::machine::ShardStateMachine;
 
 use super::LocalReplicas;
@@ -115,8 +116,12 @@ impl LocalReplicas {
         if keys_fit && self.has_memory_for(shard, bound_bytes, ShardStateMachine::growth_max(command)) {
             return Ok(());
         }
-        let growth = shard.estimate_growth(command).await;
-        if let Some(bytes_max) = key_bytes_max.filter(|max| *max < growth.key_bytes) {
+        self.check_growth_fits(shard, shard.estimate_growth(command).await)
+    }
+
+    pub(crate) fn check_growth_fits(&self, shard: &Shard, growth: MemoryGrowth) -> Result<(), RequestRefusal> {
+        let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
+        if let Some(bytes_max) = self.capacity.max_stored_bytes_per_key().filter(|max| *max < growth.key_bytes) {
             return Err(RequestRefusal::KeyFull { node: self.ctx.node_id(), bytes_max });
         }
         if growth.bytes == 0 || self.has_memory_for(shard, bound_bytes, growth.bytes) {

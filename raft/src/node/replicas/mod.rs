@@ -328,7 +328,7 @@ impl LocalReplicas {
             long_reads: Arc::clone(&self.long_reads),
             snapshot_queue: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
-            cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, group.shard),
+            cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));

@@ -73,6 +73,8 @@ pub(crate) struct ReplicaNetwork {
     highest_commit_index_sent: Arc<AtomicU64>,
     /// The first entry that the log retains for followers, even if one needs earlier ones.
     retained_from: watch::LatestValueSender<u64>,
+    /// A node that waits to learn that this index is committed.
+    awaited_commit: watch::LatestValueSender<(NodeId, u64)>,
 }
 
 /// Called with a node that has lost entries it had acknowledged.
@@ -95,8 +97,15 @@ impl ReplicaNetwork {
         on_data_loss: FollowerLostLogCallback,
     ) -> Self {
         let (acks, highest_commit_index_sent) = (FollowerAckTimes::default(), Arc::default());
-        let retained_from = watch::LatestValueSender::default();
-        Self { transport, group, from, on_data_loss, acks, highest_commit_index_sent, retained_from }
+        let (retained_from, awaited_commit) = Default::default();
+        Self { transport, group, from, on_data_loss, acks, highest_commit_index_sent, retained_from, awaited_commit }
+    }
+
+    /// Tells a node of a commit without [waiting for an entry to carry it](stream).
+    pub(crate) fn announce_commit_to(&self, node: NodeId, index: u64) {
+        if node != self.from.node() {
+            self.awaited_commit.send_replace((node, index));
+        }
     }
 
     /// Returns the lease duration of `node`: `own` for this node, else the one it announced.

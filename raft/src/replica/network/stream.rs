@@ -43,6 +43,7 @@ use steadfast_codec::limits::{
     APPEND_BYTES_MAX, APPEND_RESPONSE_TIMEOUT, APPENDS_DELAY_MAX, APPENDS_INFLIGHT_BYTES_MAX, APPENDS_INFLIGHT_MAX,
     COMMIT_HOLD,
 };
+use steadfast_codec::types::NodeId;
 use steadfast_codec::types::{ReplicaId, Vote};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -79,6 +80,8 @@ pub(super) struct AppendPipeline<'s, S> {
     /// The newest request without entries since the last one that was sent, if it is being held.
     held: Option<AppendEntriesRequest<OpenraftTypeConfig>>,
     hold_timer: Pin<Box<Sleep>>,
+    /// The commit index of the last request that was sent.
+    sent_commit: u64,
     /// Oldest first.
     sent: VecDeque<(InflightAppend, PendingPeerResponse)>,
     sent_bytes: usize,
@@ -118,6 +121,7 @@ where
             option,
             blocked: None,
             held: None,
+            sent_commit: 0,
             hold_timer: Box::pin(sleep(Duration::ZERO)),
             sent: VecDeque::new(),
             sent_bytes: 0,
@@ -128,20 +132,22 @@ where
 
     /// The responses come in order. The first that is not a success is the last.
     pub(super) fn into_response_stream(self) -> BoxStream<'s, AppendEntriesStreamResult> {
-        let kept_from = self.route.network.retained_from.subscribe();
-        let responses = futures_util::stream::unfold(Some((self, kept_from)), async |going| {
-            let (mut pipeline, mut kept_from) = going?;
-            let item = pipeline.next_response(&mut kept_from).await?;
+        let network = &self.route.network;
+        let news = (network.retained_from.subscribe(), network.awaited_commit.subscribe());
+        let responses = futures_util::stream::unfold(Some((self, news)), async |going| {
+            let (mut pipeline, mut news) = going?;
+            let item = pipeline.next_response(&mut news.0, &mut news.1).await?;
             let goes_on = matches!(item, Ok(Ok(_)));
-            Some((item, goes_on.then_some((pipeline, kept_from))))
+            Some((item, goes_on.then_some((pipeline, news))))
         });
         Box::pin(responses)
     }
 
-    /// Returns the next reply, rechecking whenever the log's retention point moves.
+    /// Returns the next reply, rechecking whenever the log's retention point moves or a commit is awaited.
     async fn next_response(
         &mut self,
         kept_from: &mut watch::LatestValueReceiver<u64>,
+        awaited_commit: &mut watch::LatestValueReceiver<(NodeId, u64)>,
     ) -> Option<AppendEntriesStreamResult> {
         loop {
             tokio::select! {
@@ -149,6 +155,7 @@ where
                 item = std::future::poll_fn(|cx| self.poll_response(cx)) => return item,
                 // The other end of the channel lives as long as the route.
                 _ = kept_from.changed() => {}
+                _ = awaited_commit.changed() => {}
             }
         }
     }
@@ -224,6 +231,7 @@ where
             return Poll::Ready(self.blocked.take().map(|(request, _)| request));
         }
         let next = ready!(self.poll_next_delaying_empty(cx));
+        self.sent_commit = next.as_ref().and_then(|it| it.leader_commit).map_or(self.sent_commit, |it| it.index);
         Poll::Ready(next.map(|request| self.encode(&request)))
     }
 
@@ -245,7 +253,10 @@ where
                 }
                 Poll::Ready(None) => self.input = None,
                 Poll::Pending if self.held.is_some() => {
-                    ready!(self.hold_timer.poll_unpin(cx));
+                    let (node, index) = *self.route.network.awaited_commit.borrow();
+                    if node != self.route.to.node() || index <= self.sent_commit {
+                        ready!(self.hold_timer.poll_unpin(cx));
+                    }
                     return Poll::Ready(self.held.take());
                 }
                 Poll::Pending => return Poll::Pending,

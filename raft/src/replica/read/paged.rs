@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use steadfast_codec::types::{Database, LogTime, Slot, SlotMapEpoch};
+use steadfast_codec::types::{Database, LogTime, Slot};
 use steadfast_codec::{ConvertingCodec, DecodeError, LIST32, layout};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::paged::PagedReply;
@@ -59,13 +59,11 @@ impl ReadQuery for PagedRead {
         let read = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
             let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
             let reply = match &query {
-                PagedQuery::Call(call) => {
-                    state.open_reply(call, now, context).map_err(|error| ShardReadError::NotOwner(error.epoch))?
+                PagedQuery::Call(call) => state.open_reply(call, now, context)?,
+                PagedQuery::Keys { db, prefixes, pattern } => {
+                    state.check_listable()?;
+                    list_keys(state, *db, prefixes, pattern, now)
                 }
-                PagedQuery::Keys { .. } if state.epoch() == SlotMapEpoch(0) => {
-                    return Err(ShardReadError::NotOwner(state.epoch()));
-                }
-                PagedQuery::Keys { db, prefixes, pattern } => list_keys(state, *db, prefixes, pattern, now),
             };
             Ok(reply.map(|reply| (header, reply)))
         });

@@ -118,7 +118,7 @@ impl Shard {
             if self.halt_reason().is_some() {
                 return Err(ShardReadError::Halted);
             }
-            match query.look_up(self, |_| Some(index.stamp), deadline).await? {
+            match self.look_up_unlocked(query, |_| Some(index.stamp), deadline).await? {
                 Ok((header, mut body)) => {
                     Q::reduce_ttl(&mut body, answered.elapsed());
                     return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));

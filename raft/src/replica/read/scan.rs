@@ -122,8 +122,8 @@ impl Shard {
         deadline: Instant,
     ) -> Result<Option<(Collection, LogTime, Option<TtlMs>)>, ShardReadError> {
         self.wait_for_revision(min_applied, deadline).await?;
-        let view = self.read_applied_state().state.clone();
-        let stored = view.get(key).map_err(|_not_owner| ShardReadError::NotOwner(view.epoch()))?;
+        let view = self.unlocked_view(|state| state.get(key).map(drop), deadline).await?;
+        let stored = view.get(key)?;
         // The state's time does not advance without writes, but TTLs keep running.
         let now = self.time().current_log_time().map_or(view.now(), |current| current.max(view.now()));
         let left = |due: LogTime| TtlMs(due.0.saturating_sub(now.0).max(1));
@@ -137,10 +137,7 @@ impl Shard {
     ) -> Result<ShardScanPage, ShardReadError> {
         self.linearizable_barrier(deadline).await?;
         loop {
-            let view = self.read_applied_state().state.clone();
-            if view.epoch() == SlotMapEpoch(0) {
-                return Err(ShardReadError::NotOwner(SlotMapEpoch(0)));
-            }
+            let view = self.unlocked_view(ShardStateMachine::check_listable, deadline).await?;
             let stamp = self.time().next_stamp(&self.voter_sets()).ok_or(ShardReadError::NotLeader)?;
             match scan_page_unless_expiry_due(&view, scan, stamp.max(view.now())) {
                 Ok(stretch) => return Ok(stretch),
@@ -162,11 +159,8 @@ impl Shard {
         max: Option<Duration>,
         deadline: Instant,
     ) -> Result<(ShardScanPage, Duration), ShardReadError> {
-        let look = || {
-            let view = self.read_applied_state().state.clone();
-            if view.epoch() == SlotMapEpoch(0) {
-                return Err(ShardReadError::NotOwner(SlotMapEpoch(0)));
-            }
+        let look = || async {
+            let view = self.unlocked_view(ShardStateMachine::check_listable, deadline).await?;
             let now = view.now();
             let mut stretch =
                 scan_page_unless_expiry_due(&view, scan, now).expect("what is present is not due by then");
@@ -177,7 +171,7 @@ impl Shard {
             }
             Ok(stretch)
         };
-        self.read_within_staleness(|| std::future::ready(look()), max, deadline).await
+        self.read_within_staleness(look, max, deadline).await
     }
 }
 

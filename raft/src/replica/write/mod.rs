@@ -2,6 +2,7 @@
 
 pub mod capacity;
 pub mod eviction;
+pub mod hold;
 pub mod pacer;
 pub mod propose;
 pub mod scripts;

@@ -13,14 +13,20 @@
 //! A queued command whose client gave up is dropped, and so certainly not applied; once it is in an entry, its outcome
 //! is unknown until the reply. [`ProposalWithdrawalFlag`], which exactly one side takes, distinguishes the two cases.
 //!
+//! A command whose slot is locked by a commit across shards is *parked*. It goes into the entry that unlocks the slot,
+//! ahead of the next [hold](super::hold), so neither kind of write starves the other.
+//!
 //! # Errors
 //!
 //! One match, without a wildcard, classifies openraft's write errors: an upgrade that adds a variant fails to compile
 //! until someone decides whether it may have taken effect (decisions 1 and 3).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason};
 use openraft::raft::ClientWriteResult;
@@ -31,6 +37,7 @@ use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::entry::tag::encode_tagged_entry;
+use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
 use tokio::sync::mpsc::error::TrySendError;
@@ -38,6 +45,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::eviction::EvictionBudgetAndReadTracker;
+use super::hold::HoldRequest;
 use super::pacer::ProposalPacer;
 use super::tags::{TermTag, tag_commands};
 use crate::mutant::Mutant;
@@ -51,6 +59,11 @@ use crate::wal::WalReservation;
 
 /// Bytes of an entry besides its commands and its recorded reads.
 const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
+
+/// How often a leader with locked slots checks that it still leads.
+const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Holds that may wait: the coordinator's, a trial's, and a few whose senders have given up.
+const HOLDS_QUEUED_MAX: usize = 8;
 
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
 #[derive(Clone, Debug, Default)]
@@ -137,6 +150,7 @@ impl InflightProposalBytes {
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
+    pub(super) holds: mpsc::Sender<HoldRequest>,
     inflight: Arc<InflightProposalBytes>,
     tick: Arc<Notify>,
     pacer: ProposalPacer,
@@ -156,6 +170,11 @@ pub(crate) struct ProposeLoop {
     eviction: Arc<EvictionBudgetAndReadTracker>,
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
+    parked: Vec<Proposal>,
+    /// Those that were parked, which go first.
+    unparked: VecDeque<Proposal>,
+    holds: mpsc::Receiver<HoldRequest>,
+    next_hold: Option<HoldRequest>,
     /// How many deadlines the last entry may have set.
     last_deadlines: u32,
 }
@@ -170,8 +189,14 @@ pub(crate) fn proposal_queue(
 ) -> (Proposer, ProposeLoop) {
     let (sender, queue) = mpsc::channel(limits::PROPOSALS_INFLIGHT_MAX);
     let (inflight, tick) = (Arc::<InflightProposalBytes>::default(), Arc::new(Notify::new()));
-    let proposer =
-        Proposer { queue: sender, inflight: Arc::clone(&inflight), tick: Arc::clone(&tick), pacer: pacer.clone() };
+    let (hold_sender, holds) = mpsc::channel(HOLDS_QUEUED_MAX);
+    let proposer = Proposer {
+        queue: sender,
+        holds: hold_sender,
+        inflight: Arc::clone(&inflight),
+        tick: Arc::clone(&tick),
+        pacer: pacer.clone(),
+    };
     let (left_over, replica) = (None, Arc::clone(eviction.replica()));
     let proposing = ProposeLoop {
         raft,
@@ -184,6 +209,10 @@ pub(crate) fn proposal_queue(
         pacer,
         eviction,
         left_over,
+        parked: Vec::new(),
+        unparked: VecDeque::new(),
+        holds,
+        next_hold: None,
         last_deadlines: 0,
     };
     (proposer, proposing)
@@ -250,14 +279,34 @@ impl ProposeLoop {
     /// means shutdown.
     async fn next_batch(&mut self) -> Option<Vec<Proposal>> {
         loop {
-            if self.left_over.is_none() {
+            let is_locked = self.update_parked();
+            if !is_locked
+                && self.unparked.is_empty()
+                && let Some(hold) = self.next_hold.take().or_else(|| self.holds.try_recv().ok())
+            {
+                Box::pin(self.serve_hold(hold)).await;
+                let batch = self.dequeue_batch();
+                if !batch.is_empty() || self.tick.notified().now_or_never().is_some() {
+                    return Some(batch);
+                }
+                continue;
+            }
+            if self.left_over.is_none() && self.unparked.is_empty() {
                 tokio::select! {
                     biased;
                     first = self.queue.recv() => self.left_over = Some(first?),
                     () = self.tick.notified() => return Some(self.dequeue_batch()),
+                    Some(hold) = self.holds.recv(), if self.next_hold.is_none() => {
+                        self.next_hold = Some(hold);
+                        continue;
+                    }
+                    () = async { tokio::time::sleep(PARKED_POLL_INTERVAL).await }, if is_locked => continue,
                 }
             }
-            self.pacer.linger_for_expected_writes().await;
+            // A coordinator and all that it has locked wait for a step.
+            if !matches!(self.left_over, Some(Proposal { command: LogCommand::TwoPhase(_), .. })) {
+                self.pacer.linger_for_expected_writes().await;
+            }
             let batch = self.dequeue_batch();
             if !batch.is_empty() {
                 return Some(batch);
@@ -265,22 +314,69 @@ impl ProposeLoop {
         }
     }
 
-    /// Dequeues commands, skipping withdrawn ones, up to the limits of one entry.
+    /// Whether this replica leads and has a prepared part.
+    fn is_locked(&self) -> bool {
+        let is_prepared = self.replica.read_content().state.prepared_part().is_some();
+        is_prepared && self.raft.as_leader().is_ok()
+    }
+
+    /// Drops the parked commands whose clients have gone, and lets all go on unless slots are still locked. Returns
+    /// whether they are.
+    fn update_parked(&mut self) -> bool {
+        let gone = self.parked.extract_if(.., |it| it.waiting.reply.is_closed());
+        gone.for_each(|it| self.inflight.release(it.waiting.bytes));
+        let is_locked = self.is_locked();
+        if !is_locked {
+            self.unparked.extend(self.parked.drain(..));
+        }
+        is_locked
+    }
+
+    async fn serve_hold(&mut self, hold: HoldRequest) {
+        let Ok(leader) = self.raft.as_leader().map(|leader| leader.to_committed_leader_id()) else { return };
+        let (Some(()), Some(stamp)) = (self.wait_until_current(&leader).await, self.next_stamp()) else { return };
+        let content = self.replica.read_content().clone();
+        if content.state.prepared_part().is_some() {
+            // An earlier leader has prepared it.
+            self.next_hold = Some(hold).filter(|_| self.is_locked());
+            return;
+        }
+        hold.grant(content, leader, stamp).await;
+    }
+
+    /// Dequeues commands, skipping withdrawn ones and parking blocked ones, up to the limits of one entry.
     fn dequeue_batch(&mut self) -> Vec<Proposal> {
         let mut batch = Vec::new();
         let (mut bytes, mut dequeued) = (HEADER_BYTES, 0);
-        while let Some(next) = self.left_over.take().or_else(|| self.queue.try_recv().ok()) {
+        let mut locked = self.is_locked().then(|| self.replica.read_content().state.clone());
+        loop {
+            let was_parked = !self.unparked.is_empty();
+            let next = self.unparked.pop_front().or_else(|| self.left_over.take());
+            let Some(next) = next.or_else(|| self.queue.try_recv().ok()) else { break };
             let full = batch.len() == limits::ENTRY_COMMANDS_MAX
                 || (!batch.is_empty() && limits::ENTRY_BYTES_MAX < bytes + next.waiting.bytes);
             if full {
-                self.left_over = Some(next);
+                if was_parked {
+                    self.unparked.push_front(next);
+                } else {
+                    self.left_over = Some(next);
+                }
                 break;
             }
-            dequeued += 1;
+            dequeued += usize::from(!was_parked);
+            if locked.as_ref().is_some_and(|state| state.is_blocked(&next.command)) {
+                self.parked.push(next);
+                continue;
+            }
             // If the client has gone, its command is dropped.
             let ProposalWaiter { bytes: its_bytes, claim, reply, .. } = &next.waiting;
             if !reply.is_closed() && claim.try_claim() {
                 bytes += its_bytes;
+                if let LogCommand::TwoPhase(TwoPhaseStep::Finish { id, .. }) = next.command
+                    && locked.take_if(|state| state.prepared_part().is_some_and(|part| part.id == id)).is_some()
+                {
+                    self.unparked.extend(self.parked.drain(..));
+                }
                 batch.push(next);
             } else {
                 self.inflight.release(*its_bytes);
@@ -344,8 +440,9 @@ impl ProposeLoop {
             self.counts.record_queue_time(first.since.elapsed());
         }
         let (mut replies, rooms): (Vec<_>, Vec<_>) = waiting.into_iter().map(|it| (it.reply, it.reservation)).unzip();
-        let (count, pacer) = (entry.commands.len(), self.pacer.clone());
-        self.counts.record_proposal(count);
+        self.counts.record_proposal(entry.commands.len());
+        let count = entry.commands.iter().filter(|it| !matches!(it, LogCommand::TwoPhase(_))).count();
+        let pacer = self.pacer.clone();
         // Client commands only: without the slot map there would be no cluster to test.
         let of_client = |it: &LogCommand| it.as_write_request().is_some();
         if Mutant::AckBeforeQuorum.is_enabled() && entry.commands.iter().any(of_client) {

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
-use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
-use steadfast_state::entry::call::ScriptTimeLimit;
+use steadfast_state::commands::script::{ScriptInvocation, ScriptRunnerFn, ScriptScratchKeyspace};
+use steadfast_state::entry::call::{RedisReply, ScriptTimeLimit};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -45,33 +45,39 @@ const KEY_FULL_ERROR: Failure = Failure::from_static(
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ProposeLoop {
+    /// Waits until the state is the one that this leader's next entry is applied to.
+    pub(super) async fn wait_until_current(&self, leader: &OpenraftLeaderId) -> Option<()> {
+        let (term, mut progress) = (types::term_from_leader_id(leader), self.replica.watch_progress());
+        let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
+        timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok().map(drop)
+    }
+
     /// Runs the scripts of an entry. `None`: this replica is not the confirmed leader.
     pub(crate) async fn run_scripts(
         &self,
         entry: TimestampedLogCommands,
         leader: Option<&OpenraftLeaderId>,
     ) -> Option<EntryWithScriptsResolved> {
-        let term = types::term_from_leader_id(leader?);
-        let mut progress = self.replica.watch_progress();
-        let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
-        timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok()?;
+        self.wait_until_current(leader?).await?;
         let mut state = self.replica.read_content().state.clone();
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
         let evictable_bytes = capacity.evictable_bytes(&state);
         let cursors = Arc::clone(&self.replica.cursors);
         let run = move || {
-            let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
+            let mut within_budget = script_runner();
             let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
-                if budget.is_exhausted() {
-                    return (Err(BUSY), stage);
-                }
-                let (result, stage) = steadfast_lua::run_script(script, stage.with_cursors(&cursors));
+                let (result, stage) = within_budget(script, stage.with_cursors(&cursors));
                 let is_full =
                     capacity.would_exceed_despite_eviction(stage.data_bytes().saturating_sub(bytes), evictable_bytes);
                 let key_bytes_max = capacity.max_stored_bytes_per_key();
                 let result = match () {
                     // It may have been about to delete what it has written.
-                    () if result.as_ref().is_err_and(|it| it.kind() == FailureKind::Slow) => result,
+                    () if result
+                        .as_ref()
+                        .is_err_and(|it| matches!(it.kind(), FailureKind::Slow | FailureKind::Busy)) =>
+                    {
+                        result
+                    }
                     () if is_full => Err(MEMORY_FULL_ERROR),
                     () if key_bytes_max.is_some_and(|max| max < stage.largest_grown_key_size()) => Err(KEY_FULL_ERROR),
                     () => result,
@@ -118,31 +124,46 @@ impl Shard {
         let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
         let turn = turn.await.ok()?;
         let mut state = self.read_applied_state().state.clone();
-        // As a transaction it would have one reply, which does not say which script failed.
-        let mut batch = batch.clone();
-        batch.batch_options_mut()?.is_transaction = false;
-        let commands = vec![LogCommand::Write(batch)];
+        let commands = vec![LogCommand::Write(trial_of(batch))];
         let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
         let cursors = Arc::clone(&self.inner.replica.cursors);
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
-            let _turn = turn;
-            let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
+            let (_turn, mut within_budget) = (turn, script_runner());
             let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
-                if budget.is_exhausted() {
-                    (Err(BUSY), stage)
-                } else {
-                    steadfast_lua::run_script(script, stage.with_cursors(&cursors))
-                }
+                within_budget(script, stage.with_cursors(&cursors))
             };
             Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run).script_replies)
         });
         let replies = trial.await.expect("a panic in a trial is one of its request");
-        let outputs = replies.iter().flatten().flat_map(ScriptResultAndRevision::call_replies);
-        let failed = outputs.enumerate().filter_map(|(at, output)| {
-            let why = output.failure()?;
-            matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy).then(|| (at, why.clone()))
-        });
-        Some(ScriptTimeLimit::AfterTrial(failed.collect()))
+        Some(time_after_trial(replies.iter().flatten().flat_map(ScriptResultAndRevision::call_replies)))
     }
+}
+
+/// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
+pub(crate) fn script_runner() -> Box<ScriptRunnerFn<'static>> {
+    let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
+    Box::new(
+        move |script, stage| {
+            if budget.is_exhausted() { (Err(BUSY), stage) } else { steadfast_lua::run_script(script, stage) }
+        },
+    )
+}
+
+/// Returns a batch as it is tried. As a transaction it would have one reply, which does not say which script failed.
+pub(crate) fn trial_of(batch: &WriteRequest) -> WriteRequest {
+    let mut batch = batch.clone().with_script_time(ScriptTimeLimit::Full);
+    if let Some(options) = batch.batch_options_mut() {
+        options.is_transaction = false;
+    }
+    batch
+}
+
+/// Returns the time to run a batch with, whose trial had these replies.
+pub(crate) fn time_after_trial<'a>(outputs: impl Iterator<Item = &'a RedisReply>) -> ScriptTimeLimit {
+    let failed = outputs.enumerate().filter_map(|(at, output)| {
+        let why = output.failure()?;
+        matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy).then(|| (at, why.clone()))
+    });
+    ScriptTimeLimit::AfterTrial(failed.collect())
 }

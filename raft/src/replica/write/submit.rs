@@ -2,16 +2,27 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use openraft::raft::ClientWriteResult;
 use steadfast_codec::limits;
 use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::TimestampedLogCommands;
+use steadfast_state::entry::reply::LogCommandResult;
+use steadfast_state::entry::tag::{TaggedCommand, encode_tagged_entry};
+use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::machine::MemoryGrowth;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::hold::{Hold, HoldRequest};
+use super::propose::classify_write_error;
 use super::propose::{AppliedProposal, ProposalError};
 use super::tags::TermTag;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
+use crate::replica::content::AppliedReplicaState;
+use crate::replica::types::{EncodedEntry, OpenraftTypeConfig, ProposalCallback};
 use crate::wal::WalReservation;
 
 impl Shard {
@@ -36,6 +47,42 @@ impl Shard {
             Err(_elapsed) if submitted.claim.try_claim() => Err(ProposalError::ExpiredInQueue),
             Err(_elapsed) => Err(ProposalError::Unconfirmed),
         }
+    }
+
+    /// Waits until no entry is in flight and no part is prepared, and [holds](super::hold) the shard. `None`: this
+    /// replica does not lead.
+    pub(crate) async fn hold(&self, duration: Duration, deadline: Instant) -> Option<(Hold, AppliedReplicaState)> {
+        let (granted, hold) = oneshot::channel();
+        let asked = async {
+            self.inner.proposer.holds.send(HoldRequest { duration, granted }).await.ok()?;
+            hold.await.ok()
+        };
+        tokio::time::timeout_at(deadline, asked).await.ok()?
+    }
+
+    /// Proposes a step as the next entry after a hold, alone and without removing any key. Returns whether the state
+    /// has accepted it.
+    pub(crate) async fn propose_held(
+        &self,
+        hold: Hold,
+        (step, tags): (TwoPhaseStep, &[TaggedCommand]),
+        room: WalReservation,
+        deadline: Instant,
+    ) -> Result<bool, ProposalError> {
+        let commands = vec![LogCommand::TwoPhase(step)];
+        let entry = TimestampedLogCommands { stamp: hold.time, expired_max: 0, eviction: None, commands };
+        let (leader, (sender, result)) = (hold.leader, oneshot::channel());
+        let done = hold.extend_for_entry().ok_or(ProposalError::NotLeader)?;
+        self.inner.counts.record_proposal(1);
+        let responder = ProposalCallback(Box::new(move |result: ClientWriteResult<OpenraftTypeConfig>| {
+            drop((done, room));
+            drop(sender.send(result));
+        }));
+        let write = self.raft().write(EncodedEntry(encode_tagged_entry(tags, &entry)));
+        write.responder(responder).with_leader(leader).await.or(Err(ProposalError::Halted))?;
+        let result = tokio::time::timeout_at(deadline, result).await.or(Err(ProposalError::Unconfirmed))?;
+        let applied = result.or(Err(ProposalError::Halted))?.map_err(|error| classify_write_error(&error))?;
+        Ok(applied.data.iter().all(|reply| reply.result == LogCommandResult::TwoPhase { is_accepted: true }))
     }
 
     /// Returns what a command would add if it were applied now. It is tried on a copy, off the runtime if it is slow.

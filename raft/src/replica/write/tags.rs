@@ -4,6 +4,7 @@ use steadfast_codec::types::LeaderTerm;
 use steadfast_codec::{Encode, ValueWithCodec, layout};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
+use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteTag};
 use steadfast_state::machine::effects::ScriptResultAndRevision;
 
@@ -20,7 +21,7 @@ layout!(struct TermTag { term, tag });
 
 impl TermTag {
     /// Whether a leader of `term` may propose it. If not, its sender may already have been told that it was not applied.
-    pub(super) fn is_valid(self, term: Option<LeaderTerm>, outcomes: &WriteOutcomes) -> bool {
+    pub(crate) fn is_valid(self, term: Option<LeaderTerm>, outcomes: &WriteOutcomes) -> bool {
         Some(self.term) == term && !outcomes.is_fenced(self.tag.id)
     }
 }
@@ -43,16 +44,19 @@ pub(super) fn tag_commands(
             }
             Some(reply) => {
                 let Some(result) = reply.write_result() else { continue };
-                match room_bytes.checked_sub(ValueWithCodec(AnyWriteResult, result).encoded_len()) {
-                    Some(left) => {
-                        *room_bytes = left;
-                        TaggedResult::OfScript(Box::new(result.clone()))
-                    }
-                    None => TaggedResult::TooLarge,
-                }
+                precomputed_result(result, room_bytes)
             }
         };
         tagged.push(TaggedCommand { position, tag, result });
     }
     tagged
+}
+
+/// Returns a result as its entry holds it, and reduces `room_bytes` by its size.
+pub(crate) fn precomputed_result(result: &WriteResult, room_bytes: &mut usize) -> TaggedResult {
+    let Some(left) = room_bytes.checked_sub(ValueWithCodec(AnyWriteResult, result).encoded_len()) else {
+        return TaggedResult::TooLarge;
+    };
+    *room_bytes = left;
+    TaggedResult::Precomputed(Box::new(result.clone()))
 }

@@ -60,7 +60,7 @@ layout!(enum RequestRefusal, "refusal" {
     14 => OverLimit(violation),
     15 => TooLarge { why: TruncatedU16Text },
 } except Forbidden);
-layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies });
+layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies, 6 => Locks, 7 => Commits });
 
 layout!(enum UnknownOutcomeCause, "doubt" {
     1 => Deadline { shard, waited_ms },

@@ -9,9 +9,10 @@
 //!             5 scan        shard u32 | scan, see [`answers`]
 //!             6 stale scan  shard u32 | consistency | scan: those of 5 are linearizable
 //!             7 calls       consistency | calls
-//!             16 tagged     shard u32 | term | tag | command                   16 to 18: since 0.3
+//!             16 tagged     shard u32 | term | tag | command                   16 to 19: since 0.3
 //!             17 outcome    shard u32 | id | position
 //!             18 leader     shard u32
+//!             19 participant shard u32 | step
 //!
 //!   verdict   version u8 = 1 | 0 not here    option leader u64
 //!                            | 1 found       header | guarantee | 0, or found
@@ -26,6 +27,7 @@
 //!                            | 9 outputs     header | guarantee | 1 | count u32 | output ...
 //!                            | 17 outcome    0 not applied | 1 header | result | 2 forgotten
 //!                            | 18 leader     option position
+//!                            | 19 participant reply
 //!   found     1 value | revision u64 | option expires in ms u64; 2 type u8 | the same
 //!   header    shard u32 | node u32 | option leader u64 | term u64 | replica u64 | applied u64
 //!             | log time u64 | map epoch u64
@@ -35,6 +37,7 @@
 //! because clocks differ.
 
 pub(super) mod layouts;
+pub(super) mod pieces;
 
 use std::time::Duration;
 
@@ -60,6 +63,7 @@ pub(super) mod request_tag {
     pub(crate) const TAGGED_WRITE: u8 = 16;
     pub(crate) const OUTCOME: u8 = 17;
     pub(crate) const LEADER: u8 = 18;
+    pub(crate) const PARTICIPANT: u8 = 19;
 }
 
 pub(super) mod response_tag {
@@ -75,6 +79,7 @@ pub(super) mod response_tag {
     pub(crate) const RESPONSE_OUTPUTS: u8 = 9;
     pub(crate) const OUTCOME: u8 = 17;
     pub(crate) const LEADER: u8 = 18;
+    pub(crate) const PARTICIPANT: u8 = 19;
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {

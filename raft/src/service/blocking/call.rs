@@ -158,6 +158,14 @@ impl BlockingCall {
         if is_right && self.queues.is_awaited(&awaited) {
             return Ok(None);
         }
+        // If the first key has an item, the others and their shards do not matter.
+        let takes_one = self.call.name().starts_with('B') && 1 < self.wait.keys.len();
+        if takes_one
+            && awaited == self.wait.keys[0]
+            && let Some(taken) = self.try_pop(self.call.restrict_to_key(&awaited.key)).await?
+        {
+            return Ok(Some(taken));
+        }
         let taken = self.try_pop(self.call.clone()).await?;
         self.saw_nothing = taken.is_none();
         Ok(taken)

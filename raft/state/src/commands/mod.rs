@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion};
 
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, FailureKind};
@@ -31,6 +31,7 @@ use crate::limit;
 pub mod args;
 pub mod bloom;
 pub mod cost;
+pub mod cross_shard;
 pub mod glob;
 pub mod hash;
 pub mod key;
@@ -284,6 +285,7 @@ operations![V0_2: [
     &stream::claim::XNACK,
     &stream::idempotent::XCFGSET,
     &script::KEYSPACE,
+    &key::exists::KEYVERSION,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.
@@ -315,7 +317,7 @@ pub struct CommandSpec {
     pub handler: CommandHandler,
 }
 
-/// Which arguments are keys. All must be in one slot.
+/// Which arguments are keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
     /// The first, counted from 1. 0: there are none, and the operation is for one shard, or for all in turn.
@@ -588,11 +590,7 @@ fn write_or_undo_if_reply_too_big(
 /// Returns a reply if it fits the budget. An error always fits.
 pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<RedisReply, Failure> {
     let fits = output.approx_bytes() <= bytes_max || matches!(output, RedisReply::Failed(_) | RedisReply::Error(_));
-    if fits {
-        Ok(output)
-    } else {
-        Err(Failure::limit_exceeded("the answers are too large together; this command was not carried out"))
-    }
+    if fits { Ok(output) } else { Err(limit::REPLIES_TOO_LARGE) }
 }
 
 fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> RedisReply {
@@ -608,16 +606,30 @@ fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> RedisRe
 }
 
 impl RedisCall {
+    /// Returns a call of a listed operation.
+    pub fn of(operation: &CommandSpec, db: Database, args: Vec<Bytes>) -> Self {
+        let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
+        Self { operation, db, args }
+    }
+
+    /// Returns the name of its operation, or nothing if that is unknown.
+    pub fn name(&self) -> &'static str {
+        CommandSpec::by_number(self.operation).map_or("", |it| it.name)
+    }
+
+    /// Returns the arguments that are keys.
+    pub fn key_args(&self) -> impl Iterator<Item = &Bytes> {
+        CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys).select_keys(&self.args)
+    }
+
     /// Returns the names of its keys.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
-        keys.select_keys(&self.args).map(|key| &key[..])
+        self.key_args().map(|key| &key[..])
     }
 
     /// Returns all keys that it may change, in whichever database.
     pub fn stored_keys(&self) -> impl Iterator<Item = Key> {
-        let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
-        let named = keys.select_keys(&self.args).filter_map(|name| Key::new(self.db, name.clone()).ok());
+        let named = self.key_args().filter_map(|name| Key::new(self.db, name.clone()).ok());
         named.chain(key::rename::destination_key(self))
     }
 

@@ -32,6 +32,13 @@ impl WriteRequest {
         tested.chain(self.all_commands().filter_map(KeyCommand::key)).any(Key::is_extended)
     }
 
+    /// Whether it is a transaction with keys of several slots, which needs release 0.3.
+    pub fn is_transaction_across_slots(&self) -> bool {
+        let mut slots = self.keys().map(Slot::for_key_bytes);
+        matches!(self.mode, SingleTxnOrBatchMode::Transaction { .. })
+            && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+    }
+
     /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
         self.calls().any(|call| call.as_script().is_some())
@@ -48,11 +55,11 @@ impl KeyCommand {
         self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::keys))
     }
 
-    fn stored_keys(&self) -> impl Iterator<Item = Key> {
+    pub(super) fn stored_keys(&self) -> impl Iterator<Item = Key> {
         self.key().cloned().into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::stored_keys))
     }
 
-    fn is_write(&self) -> bool {
+    pub(super) fn is_write(&self) -> bool {
         self.as_call().map_or(!matches!(self, Self::Get(_)), RedisCall::is_write)
     }
 }

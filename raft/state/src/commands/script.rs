@@ -14,6 +14,7 @@
 //!    same inputs.
 //! 2. A script that fails changes nothing and records nothing.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,16 +23,18 @@ use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
 
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_db, parse_integer};
 use super::cost::CommandCost;
+use super::cross_shard::keyspace::CrossShardKeyspace;
 use super::key::cursors::ShardScanCursors;
-use super::key::keyspace::{self, KeyspaceCommand, KeyspaceRequest};
-use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
+use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
+use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::access::UserRights;
 use crate::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage, ScriptTimeLimit};
-use crate::entry::request::BatchExecutionContext;
+use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
+use crate::limit;
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission};
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
@@ -70,11 +73,14 @@ pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Ple
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 /// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
 pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the script needs more time");
+/// The only reply of a batch with a script that needs keys of other shards, or locked ones. Clients never see it.
+pub const NEEDS_OTHER_SHARDS: Failure = Failure::from_static(FailureKind::CrossSlot, "the script needs other shards");
+
 const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
 const SEVERAL_SHARDS: Failure = Failure::from_static(
     FailureKind::Limit,
     "This Redis command is not allowed from script here: it concerns all keys, and a script sees only one of \
-     this cluster's shards. Send it by itself, or use a cluster with one shard",
+     this cluster's shards. Send it by itself, or to the port of --redis once all nodes run 0.3",
 );
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
 const WRONG_ARITY: &str = "Wrong number of args calling Redis command from script";
@@ -83,7 +89,7 @@ const WRONG_ARITY: &str = "Wrong number of args calling Redis command from scrip
 pub const KEYSPACE: CommandSpec = CommandSpec {
     name: "KEYSPACE",
     synopsis: "command [arg ...]",
-    summary: "Runs a command about all keys, on a cluster's only shard.",
+    summary: "Runs a command about all keys, as a transaction does.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
     cost: CommandCost::KEYS,
@@ -171,21 +177,27 @@ impl RedisCall {
 }
 
 /// Where the keys of a script must be.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ScriptKeyScope {
     /// It declared none, and there are other shards: no key is sure to be here.
     #[default]
     Nowhere,
     /// In the slot of those that it named.
     Slot(Slot),
-    /// The shard has them all.
+    /// In these slots, those of the shard. For others, it must run again across shards.
+    Shard(Arc<[RangeInclusive<Slot>]>),
+    /// The shard has them all, or it runs across shards.
     Everywhere,
 }
 
 /// A copy of the data on which calls run before they are logged.
 #[derive(Debug, Default)]
 pub struct ScriptScratchKeyspace {
+    /// With `shards`, it has only the keys of the running nondeterministic operation.
     keyspace: Keyspace,
+    /// Set if calls run across shards.
+    shards: Option<Box<CrossShardKeyspace>>,
+    needs_other_shards: bool,
     /// The context of the next recorded call.
     context: Option<CommandLimitsAndSeed>,
     unlogged_context: Option<CommandLimitsAndSeed>,
@@ -220,6 +232,16 @@ impl ScriptScratchKeyspace {
         Self { keyspace, context, unlogged_context, rights, is_brief, ..Self::default() }
     }
 
+    /// Stages them across shards. [`ScriptScratchKeyspace::into_shards`] gives those back.
+    pub(crate) fn across_shards(shards: CrossShardKeyspace, batch: &BatchExecutionContext) -> Self {
+        let (keyspace, cursors) = (shards.empty_keyspace(), Some(Arc::clone(shards.cursors())));
+        Self { shards: Some(shards.into()), cursors, ..Self::new(keyspace, batch) }
+    }
+
+    pub(crate) fn into_shards(self) -> CrossShardKeyspace {
+        *self.shards.expect("it was made with them")
+    }
+
     /// Makes `SCAN` share its cursors with the node.
     pub fn with_cursors(mut self, cursors: &Arc<ShardScanCursors>) -> Self {
         self.cursors.get_or_insert_with(|| Arc::clone(cursors));
@@ -244,7 +266,7 @@ impl ScriptScratchKeyspace {
     }
 
     pub(crate) fn now(&self) -> LogTime {
-        self.keyspace.now()
+        self.shards.as_ref().map_or(self.keyspace.now(), |shards| shards.now())
     }
 
     /// Returns a release that all nodes run.
@@ -331,22 +353,37 @@ impl ScriptScratchKeyspace {
         if self.is_read_only && operation.is_write() {
             return Err(READ_ONLY.into());
         }
-        let is_here = |key| match self.key_scope {
-            ScriptKeyScope::Nowhere => false,
-            ScriptKeyScope::Slot(slot) => Slot::for_key_bytes(key) == slot,
-            ScriptKeyScope::Everywhere => true,
-        };
-        if !call.keys().all(is_here) {
-            return Err(Failure::limit_exceeded(
-                "Script attempted to access a key in another slot than those of its KEYS: \
-                 give them a common {tag}, and pass one at least",
-            ));
-        }
+        self.check_key_scope(&call)?;
         if let CommandHandler::Nondeterministic(_) = operation.handler {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
         }
         Ok(self.execute_and_record(&call))
+    }
+
+    fn check_key_scope(&mut self, call: &RedisCall) -> Result<(), Failure> {
+        let is_here = |key| match &self.key_scope {
+            ScriptKeyScope::Nowhere => false,
+            ScriptKeyScope::Slot(slot) => Slot::for_key_bytes(key) == *slot,
+            ScriptKeyScope::Shard(slots) => slots.iter().any(|range| range.contains(&Slot::for_key_bytes(key))),
+            ScriptKeyScope::Everywhere => true,
+        };
+        let is_in_scope = self.key_scope == ScriptKeyScope::Everywhere
+            || call.keys().all(|key| is_here(key) && !self.keyspace.is_locked(key))
+                && !call.has_patterns_across_slots();
+        if is_in_scope {
+            return Ok(());
+        }
+        Err(self.out_of_scope(Failure::limit_exceeded(
+            "Script attempted to access a key in another slot than those of its KEYS: \
+             give them a common {tag}, and pass one at least",
+        )))
+    }
+
+    /// Notes that the script needs more than its scope. `why` is a limit, so that the script cannot catch it.
+    fn out_of_scope(&mut self, why: Failure) -> Failure {
+        self.needs_other_shards = matches!(self.key_scope, ScriptKeyScope::Shard(_));
+        why
     }
 
     fn run_keyspace_command(&mut self, command: KeyspaceCommand, args: &[Bytes]) -> Result<RedisReply, Failure> {
@@ -356,17 +393,22 @@ impl ScriptScratchKeyspace {
         let rights = self.rights.as_ref().map(|rights| rights.in_db(self.db).into_owned());
         rights.iter().try_for_each(|rights| command.check_rights(rights))?;
         let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
-        if !has_all_keys && command != KeyspaceCommand::Info {
-            return Err(SEVERAL_SHARDS);
+        let may_cross = matches!(self.key_scope, ScriptKeyScope::Shard(_));
+        if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && keyspace::is_info_about_data(args)) {
+            return Err(self.out_of_scope(SEVERAL_SHARDS));
         }
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
-        let request = KeyspaceRequest { view: self.view(), db: self.db, rights: rights.as_ref(), args };
+        let context = self.unlogged_context.expect("a stage begins with what calls are given");
+        let (release, cursors) = (self.release(), self.cursors.clone().unwrap_or_default());
+        let keys = self.shards.as_deref_mut().map_or(AllKeys::OneShard(&self.keyspace), AllKeys::Shards);
+        let mut request =
+            KeyspaceRequest { keys, cursors: &cursors, context, db: self.db, rights: rights.as_ref(), args };
         match command {
-            KeyspaceCommand::DbSize => Ok(RedisReply::from_count(request.view.len(self.db))),
-            KeyspaceCommand::RandomKey => Ok(request.random_key()),
+            KeyspaceCommand::DbSize => request.count(),
+            KeyspaceCommand::RandomKey => request.random_key(),
             KeyspaceCommand::Keys => request.keys(),
-            KeyspaceCommand::Scan => request.scan(&self.cursors.clone().unwrap_or_default()),
-            KeyspaceCommand::Info => Ok(request.info(has_all_keys)),
+            KeyspaceCommand::Scan => request.scan(),
+            KeyspaceCommand::Info => request.info(release, has_all_keys),
             KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
             KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
         }
@@ -394,7 +436,11 @@ impl ScriptScratchKeyspace {
     pub fn run_nondeterministic(&mut self, call: &RedisCall) -> Result<RedisReply, Failure> {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let CommandHandler::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
-        parse(&mut RedisArgParser::new(operation, call))?(self)
+        let run = parse(&mut RedisArgParser::new(operation, call))?;
+        if let Some(shards) = &mut self.shards {
+            self.keyspace = shards.gather(call.stored_keys())?;
+        }
+        run(self)
     }
 
     /// Runs a nested call, which must not fail.
@@ -403,14 +449,14 @@ impl ScriptScratchKeyspace {
         operation: &CommandSpec,
         args: Vec<Bytes>,
     ) -> Result<RedisReply, Failure> {
-        let (operation, _) = CommandSpec::by_name(operation.name.as_bytes()).expect("it is listed");
-        let output = self.execute_and_record(&RedisCall { operation, db: self.db, args });
+        let output = self.execute_and_record(&RedisCall::of(operation, self.db, args));
         if let RedisReply::Failed(why) = output { Err(why) } else { Ok(output) }
     }
 
     /// Returns what a read would see now.
     pub(crate) fn view(&self) -> KeyspaceReadView<'_> {
-        self.keyspace.read_view(self.now(), self.unlogged_context.expect("a stage begins with what calls are given"))
+        self.keyspace
+            .read_view(self.keyspace.now(), self.unlogged_context.expect("a stage begins with what calls are given"))
     }
 
     /// Records a message. Its receivers are not known yet.
@@ -431,7 +477,7 @@ impl ScriptScratchKeyspace {
         Ok(RedisReply::Integer(0))
     }
 
-    pub(crate) fn attach_published_messages(&mut self, reply: RedisReply) -> RedisReply {
+    fn attach_published_messages(&mut self, reply: RedisReply) -> RedisReply {
         match std::mem::take(&mut self.published) {
             none if none.is_empty() => reply,
             messages => RedisReply::WithMessages(Box::new(reply), messages),
@@ -462,13 +508,18 @@ impl ScriptScratchKeyspace {
     }
 
     /// Runs a call, and records it if it changed anything.
-    pub(crate) fn execute_and_record(&mut self, call: &RedisCall) -> RedisReply {
+    fn execute_and_record(&mut self, call: &RedisCall) -> RedisReply {
         let (Some(context), Some(aside)) = (self.context, self.unlogged_context) else {
             unreachable!("a stage begins with what calls are given")
         };
         if !call.is_write() {
             self.unlogged_context = Some(aside.for_next_call(aside.reply_bytes_max));
-            return run_read_call(call, &self.keyspace.read_view(self.now(), aside));
+            // A script may read any string whole.
+            let reply_bytes_max = aside.reply_bytes_max.max(aside.value_bytes_max + limits::COMMAND_HEADER_BYTES_MAX);
+            return match &mut self.shards {
+                Some(shards) => shards.run_call(call, CommandLimitsAndSeed { reply_bytes_max, ..aside }),
+                None => run_read_call(call, &self.keyspace.read_view(self.now(), aside)),
+            };
         }
         let bytes = self.bytes + call.encoded_bytes();
         let RequestLimits { transaction_commands_max: most, request_bytes_max: in_all, .. } = self.limits();
@@ -477,16 +528,14 @@ impl ScriptScratchKeyspace {
                 format!("a script writes {most} times at most, and {in_all} bytes in all (twice value_bytes_max)");
             return Failure::limit_exceeded(why).into();
         }
-        if let Some(undo) = &mut self.undo {
-            call.stored_keys().for_each(|key| undo.save(&self.keyspace, &key));
-        }
-        let largest =
-            |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_and_value_size(call.db, key)).max().unwrap_or(0);
-        let (before, largest_before) = (self.keyspace.revision(), largest(&self.keyspace));
-        let output = run_call(call, &mut self.keyspace, &mut AppliedKeyChanges::default(), context);
-        if self.keyspace.revision() != before {
-            let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
-            self.largest_grown_key_size = self.largest_grown_key_size.max(largest.unwrap_or(0));
+        let (output, has_changed) = match &mut self.shards {
+            Some(shards) => {
+                let before = shards.written_bytes();
+                (shards.run_call(call, context), before < shards.written_bytes())
+            }
+            None => self.write_locally(call, context),
+        };
+        if has_changed {
             self.bytes = bytes;
             self.written.push(call.clone());
             self.context = Some(context.for_next_call(context.reply_bytes_max.saturating_sub(output.approx_bytes())));
@@ -494,13 +543,60 @@ impl ScriptScratchKeyspace {
         output
     }
 
-    /// Runs steps atomically, rolling back if they fail.
-    pub(crate) fn run_atomically(
+    /// Returns the reply, and whether anything changed.
+    fn write_locally(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> (RedisReply, bool) {
+        if let Some(undo) = &mut self.undo {
+            call.stored_keys().for_each(|key| undo.save(&self.keyspace, &key));
+        }
+        let largest =
+            |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_and_value_size(call.db, key)).max().unwrap_or(0);
+        let (before, largest_before) = (self.keyspace.revision(), largest(&self.keyspace));
+        let output = run_call(call, &mut self.keyspace, &mut AppliedKeyChanges::default(), context);
+        let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
+        self.largest_grown_key_size = self.largest_grown_key_size.max(largest.unwrap_or(0));
+        (output, self.keyspace.revision() != before)
+    }
+
+    /// Runs the calls of a batch with scripts, and returns their replies. One that is undone has one for all.
+    pub(crate) fn run_batch(
         &mut self,
-        steps: impl FnOnce(&mut Self) -> Result<RedisReply, Failure>,
-    ) -> RedisReply {
+        batch: &WriteRequest,
+        options: &BatchExecutionContext,
+        key_scope: impl Fn(&RedisCall) -> ScriptKeyScope,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> Vec<RedisReply> {
+        let mut outputs = Vec::with_capacity(batch.commands.len());
+        let whole = self.run_atomically(|stage| {
+            let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
+            for (at, call) in batch.calls().enumerate() {
+                let output = match options.script_time.trial_run_failure_of_call(at) {
+                    Some(why) => why.clone().into(),
+                    None => {
+                        stage.run_atomically(|stage| check_reply_size(stage.run_any(call, key_scope(call), run)?, room))
+                    }
+                };
+                if stage.needs_other_shards {
+                    return Err(NEEDS_OTHER_SHARDS);
+                }
+                if stage.is_brief && output.failed_with(FailureKind::Slow) {
+                    return Err(NEEDS_FULL_RUN);
+                }
+                if let Some(why) = limit::abort_error_for(&output).filter(|_| options.is_transaction) {
+                    return Err(why);
+                }
+                room = room.saturating_sub(output.approx_bytes());
+                outputs.push(output);
+            }
+            Ok(RedisReply::Done)
+        });
+        if whole == RedisReply::Done { outputs } else { vec![whole] }
+    }
+
+    /// Runs steps atomically, rolling back if they fail.
+    fn run_atomically(&mut self, steps: impl FnOnce(&mut Self) -> Result<RedisReply, Failure>) -> RedisReply {
         let (outer, context) = (self.undo.replace(self.keyspace.begin_undo_log()), self.context);
         let (written, published, bytes) = (self.written.len(), self.published.len(), self.bytes);
+        let savepoint = self.shards.as_mut().map(|shards| shards.savepoint());
         let result = steps(self);
         let undo = std::mem::replace(&mut self.undo, outer).expect("the attempt has its own");
         match result {
@@ -512,6 +608,9 @@ impl ScriptScratchKeyspace {
             }
             Err(why) => {
                 self.keyspace.roll_back(undo, &mut AppliedKeyChanges::default());
+                if let Some((shards, savepoint)) = self.shards.as_mut().zip(savepoint) {
+                    shards.roll_back_to(savepoint);
+                }
                 (self.context, self.bytes) = (context, bytes);
                 self.written.truncate(written);
                 self.published.truncate(published);
@@ -520,18 +619,19 @@ impl ScriptScratchKeyspace {
         }
     }
 
-    /// Runs a script whose keys must be within `key_scope`.
-    pub(crate) fn run_script(
+    /// Runs a call of a batch. If it is a script, its keys must be within `key_scope`.
+    fn run_any(
         &mut self,
-        script: &ScriptInvocation<'_>,
+        call: &RedisCall,
         key_scope: ScriptKeyScope,
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<RedisReply, Failure> {
+        let Some(script) = call.as_script() else { return Ok(self.execute_and_record(call)) };
         (self.key_scope, self.is_read_only, self.largest_grown_key_size) = (key_scope, script.is_read_only, 0);
         self.db = script.db;
-        let (result, after) = run(script, std::mem::take(self));
+        let (result, after) = run(&script, std::mem::take(self));
         *self = after;
-        result
+        Ok(self.attach_published_messages(result?))
     }
 }
 

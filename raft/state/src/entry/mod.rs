@@ -19,11 +19,13 @@ pub mod namespace;
 pub mod reply;
 pub mod request;
 pub mod tag;
+pub mod two_phase;
 pub mod upload;
 
 use self::eviction::EvictionLimitsAndReads;
 use self::meta::MetaCommand;
 use self::request::WriteRequest;
+use self::two_phase::TwoPhaseStep;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimestampedLogCommands {
@@ -53,6 +55,8 @@ pub enum LogCommand {
     },
     /// Changes the cluster's map, which the meta shard keeps.
     Meta(MetaCommand),
+    /// Takes part in a commit across shards.
+    TwoPhase(TwoPhaseStep),
 }
 
 impl LogCommand {

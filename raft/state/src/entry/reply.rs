@@ -31,6 +31,10 @@ pub enum LogCommandResult {
     OverLimit(Box<NamespaceViolation>),
     /// The shard has no room for an upload, or has dropped it, so nothing changed.
     NoUpload,
+    /// A commit across shards has locked one of its slots, so nothing changed.
+    Locked,
+    /// The shard has taken this step of a commit, or has refused it.
+    TwoPhase { is_accepted: bool },
     /// The shard owns the slots of its newest `OwnSlots`, this one or a later one.
     Owned {
         /// The version of the slot map in force.
@@ -91,6 +95,12 @@ pub enum KeyCommandResult {
     Incremented(IncrementResult),
     /// The reply of a call.
     Output(RedisReply),
+    /// In a transaction across shards: a result, and the revision and time that its own shard had after it.
+    OfShard {
+        result: Box<Self>,
+        revision: Revision,
+        log_time: LogTime,
+    },
 }
 
 /// A string as a transaction read it.
@@ -125,6 +135,21 @@ impl WriteResult {
     /// Returns the results of its commands: none unless they ran.
     pub fn results(&self) -> &[KeyCommandResult] {
         if let Self::Executed { results, .. } = self { results } else { &[] }
+    }
+
+    /// Returns about how many bytes its results hold.
+    pub fn approx_bytes(&self) -> usize {
+        fn heap_bytes(result: &KeyCommandResult) -> usize {
+            match result {
+                KeyCommandResult::Output(reply) => reply.approx_bytes(),
+                KeyCommandResult::Found(found) => found.as_ref().map_or(0, |it| it.value.as_bytes().len()),
+                KeyCommandResult::OfShard { result, .. } => size_of::<KeyCommandResult>() + heap_bytes(result),
+                KeyCommandResult::Stored { .. }
+                | KeyCommandResult::Deleted { .. }
+                | KeyCommandResult::Incremented(_) => 0,
+            }
+        }
+        size_of_val(self.results()) + self.results().iter().map(heap_bytes).sum::<usize>()
     }
 
     /// Returns the replies of its calls.

@@ -16,7 +16,7 @@ use super::access::UserRights;
 use super::call::{RedisCall, ScriptTimeLimit};
 use super::increment::IncrementCommand;
 
-/// Commands for one shard, which run in order and without interleaving if all conditions hold.
+/// Commands that run in order and without interleaving if all conditions hold.
 ///
 /// What concerns a request as a whole, such as a session, belongs here beside its conditions:
 /// [`super::codec`] says where it goes in the log.
@@ -37,7 +37,7 @@ pub struct WriteRequest {
 pub enum SingleTxnOrBatchMode {
     /// One command, with at most one condition on its key.
     Single,
-    /// As etcd's `Txn`: all commands take effect, with one revision, or none does. All keys are in one slot.
+    /// As etcd's `Txn`: all commands take effect, with one revision, or none does. Before 0.3, all keys are in one slot.
     Transaction {
         /// What runs instead if a condition does not hold.
         otherwise: Vec<KeyCommand>,
@@ -72,6 +72,8 @@ pub struct BatchExecutionContext {
     pub seed: u64,
     /// The permissions of scripts among the calls, for the leader that runs them. `None`: unrestricted.
     pub script_rights: Option<UserRights>,
+    /// Whether they may use keys of any slot. If one needs another shard, the batch has no effect here, and says so.
+    pub may_cross_shards: bool,
     /// How long they may run. The leader sets it for itself; it is never encoded.
     pub script_time: ScriptTimeLimit,
 }

@@ -5,7 +5,7 @@
 //! ```text
 //!   entry    4 | count u16 | tagged ... | entry
 //!   tagged   position u16 | node u32 | boot u64 | sequence u64 | older pending u32 | result
-//!   result   0 the command's | 1 a script's: result, see `codec::result` | 2 a script's that did not fit
+//!   result   0 the command's | 1 precomputed: result, see `codec::result` | 2 one that did not fit
 //! ```
 
 use bytes::{Bytes, BytesMut};
@@ -49,8 +49,8 @@ pub struct TaggedCommand {
 pub enum TaggedResult {
     /// What applying the command returns.
     OfCommand,
-    /// The command holds the writes of scripts, and only the leader has seen them run.
-    OfScript(Box<WriteResult>),
+    /// The command holds the writes of scripts, or commits requests across shards. Only the leader has seen those run.
+    Precomputed(Box<WriteResult>),
     /// The same, but the entry had no room for their result.
     TooLarge,
 }
@@ -58,7 +58,7 @@ pub enum TaggedResult {
 layout!(struct WriteId { node, boot, sequence });
 layout!(struct WriteTag { id, older_pending });
 layout!(struct TaggedCommand { position, tag, result });
-layout!(enum TaggedResult, "tagged result" { 0 => OfCommand, 1 => OfScript(result: BoxedResult), 2 => TooLarge });
+layout!(enum TaggedResult, "tagged result" { 0 => OfCommand, 1 => Precomputed(result: BoxedResult), 2 => TooLarge });
 
 struct BoxedResult;
 
@@ -116,7 +116,7 @@ mod tests {
         let delete = LogCommand::Write(KeyCommand::Delete(Key::try_from(Bytes::from("k")).expect("short")).into());
         let commands = vec![delete; 3];
         let reply = WriteResult::executed([KeyCommandResult::Output(RedisReply::Integer(7))]);
-        let results = [TaggedResult::OfCommand, TaggedResult::OfScript(Box::new(reply)), TaggedResult::TooLarge];
+        let results = [TaggedResult::OfCommand, TaggedResult::Precomputed(Box::new(reply)), TaggedResult::TooLarge];
         let tag = WriteTag { id: WriteId { node: NodeId(2), boot: BootNumber(3), sequence: 9 }, older_pending: 1 };
         let tags = (0..).zip(results).map(|(position, result)| TaggedCommand { position, tag, result }).collect();
         (tags, TimestampedLogCommands { stamp: LogTime(5), expired_max: 6, eviction: None, commands })

@@ -13,7 +13,7 @@
 //! state, so replicas choose the same keys. It picks by rank, which does not depend on the tree's shape: a replica
 //! restored from a snapshot has a different one.
 //!
-//! An entry never evicts what it wrote itself.
+//! An entry never evicts what it wrote itself, nor a locked key.
 //!
 //! Namespaces over their quota evict first, each among its own keys. Where namespaces narrow the choice, only evictable
 //! keys are sampled, however few they are, and `ttl` takes the next to expire in the sample.
@@ -149,6 +149,11 @@ impl Keyspace {
         goal.namespace.is_some() || self.namespaces.any_exempts_keys_from_policy(goal.policy)
     }
 
+    /// Whether a key is unlocked, and was last written when the shard had the revision `before` or earlier.
+    fn is_settled(&self, stored: &StoredKeyValue, before: Revision) -> bool {
+        stored.revision() <= before && !self.is_locked(stored.key())
+    }
+
     fn evict_key(&mut self, stored: &StoredKeyValue, changes: &mut AppliedKeyChanges) {
         changes.keys.push(stored.to_key());
         changes.record_removal(stored, KeyEffect::Evicted, Revision(self.applied.0 + 1));
@@ -169,7 +174,7 @@ impl Keyspace {
                 break;
             }
             let stored = self.stored_key_for_deadline_entry(due);
-            if stored.revision() <= before {
+            if self.is_settled(stored, before) {
                 bytes += accounted_bytes(stored);
                 going.push(stored.clone());
             }
@@ -199,7 +204,7 @@ impl Keyspace {
             if 0 < uses.estimate(hash) {
                 uses.age_counts_on_promotion(keys);
             } else if let Some(stored) = self.stored.get(key.bytes()).cloned()
-                && stored.revision() <= before
+                && self.is_settled(&stored, before)
                 && self.may_evict(goal, &stored)
             {
                 self.evict_key(&stored, changes);
@@ -244,7 +249,7 @@ impl Keyspace {
     fn sample_victims(&self, goal: &EvictionTarget, before: Revision, rng: &mut SeededRng) -> Vec<StoredKeyValue> {
         let (seed, is_narrowed) = (rng.next_u64(), self.namespaces_restrict_victims(goal));
         let sample = self.sample_for_target(goal, rng);
-        let older = sample.into_iter().filter(|stored| stored.revision() <= before);
+        let older = sample.into_iter().filter(|stored| self.is_settled(stored, before));
         let mut drawn: Vec<_> = older.map(|stored| (self.eviction_rank(goal, stored, seed), stored)).collect();
         drawn.sort_by(|(rank, a), (other, b)| rank.cmp(other).then_with(|| a.sort_key().cmp(b.sort_key())));
         // Sampled ranges may overlap.

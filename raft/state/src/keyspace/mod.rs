@@ -27,6 +27,7 @@ use self::stored::{CollectionDowncast, FromStoredValue, StoredCollection, Stored
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
 use self::usage::KeyTotals;
 use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededRng};
+use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::hash::Hash;
@@ -36,6 +37,7 @@ use crate::values::range::{ItemForm, ItemRange};
 pub mod access_stats;
 pub mod event;
 mod eviction;
+mod locks;
 pub mod namespaces;
 mod prefix;
 pub mod quota;
@@ -108,6 +110,9 @@ pub struct Keyspace {
     release: ReleaseVersion,
     /// Empty before that.
     removals: RemovedKeyTable,
+    /// See [`locks`].
+    prepared: Option<Arc<PartHeader>>,
+    is_replaying: bool,
 }
 
 impl Keyspace {
@@ -162,6 +167,12 @@ impl Keyspace {
                 since < last.max(self.removals.last_revision(key.sort_key()))
             }
         }
+    }
+
+    /// Returns the revision of the key's last write, or for a missing key a bound on it.
+    pub(crate) fn last_revision(&self, key: &Key) -> Revision {
+        let stored = self.stored.get(key.sort_key()).map(StoredKeyValue::revision);
+        stored.unwrap_or_else(|| self.removals.last_revision(key.sort_key()))
     }
 
     /// Returns the number of keys, those past their deadline and not yet removed included.
@@ -266,12 +277,12 @@ impl Keyspace {
     }
 
     /// Advances the time, never backwards, and removes up to `count_max` expired keys, ordered by deadline and then by
-    /// key, and as many expired fields.
+    /// key, and as many expired fields. It stops at a locked key.
     pub fn advance_time_and_expire_keys(&mut self, now: LogTime, count_max: u32, changes: &mut AppliedKeyChanges) {
         self.now = self.now.max(now);
         for _ in 0..count_max {
             match self.deadlines.first() {
-                Some(stored) if !stored.exists_at(self.now) => {
+                Some(stored) if !stored.exists_at(self.now) && !self.is_locked(stored.key()) => {
                     let stored = stored.clone();
                     let removed = self.remove(stored.sort_key()).expect("what has a deadline is stored");
                     changes.record_removal(&removed, KeyEffect::Expired, self.applied);
@@ -289,6 +300,7 @@ impl Keyspace {
         while 0 < count_max
             && let Some(due) = self.field_deadlines.first()
             && !due.exists_at(self.now)
+            && !self.is_locked(due.key())
         {
             let (key, now) = (due.to_key(), self.now);
             let stored = self.stored.get(key.sort_key()).expect("the index holds what is stored");

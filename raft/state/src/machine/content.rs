@@ -5,10 +5,13 @@
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
+//!             | last commit id | commits of shard 0 | option prepared part | its pieces u32
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
 //!             id u64 | total bytes u32 | deadline u64 | bytes
+//!   each piece of the prepared part
+//!             bytes
 //!   each key, ascending by database and name
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
@@ -21,7 +24,7 @@
 //! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
-//! or while an upload is staged.
+//! while an upload is staged, or after a commit across shards.
 //! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
@@ -77,7 +80,8 @@ impl ShardStateMachine {
         let all_uses =
             [access_stats].into_iter().chain(self.namespaces().eviction_states().iter().map(|it| &it.access_stats));
         let pieces = self.uploads.pieces();
-        let version = if ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty() {
+        let is_latest = ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty();
+        let version = if is_latest || !self.two_phase.is_unused() {
             CONTENT_VERSION
         } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {
             CONTENT_VERSION_QUEUES
@@ -104,11 +108,14 @@ impl ShardStateMachine {
         if CONTENT_VERSION_QUEUES < version {
             (self.keyspace.release(), self.keyspace.removals()).put(&mut buffer);
             buffer.put_len32(pieces.len());
+            self.two_phase_snapshot().put(&mut buffer);
+            buffer.put_len32(self.two_phase.writes.len());
         }
         SnapshotChunkEncoder {
             buffer,
             version,
             pieces: pieces.into_iter(),
+            prepared_writes: self.two_phase.writes.iter(),
             keys: self.keyspace.iter(),
             items: None,
             uses: all_uses.flat_map(access_stats_parts),
@@ -128,6 +135,7 @@ struct SnapshotChunkEncoder<'a, U> {
     buffer: BytesMut,
     version: u8,
     pieces: std::vec::IntoIter<StagedPiece>,
+    prepared_writes: std::slice::Iter<'a, Bytes>,
     keys: tree::KeyTreeIter<'a>,
     /// The remaining items of a collection.
     items: Option<(&'a Collection, sequence::SequenceIter<'a>)>,
@@ -161,6 +169,10 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             }
             if let Some(piece) = self.pieces.next() {
                 piece.put(&mut self.buffer);
+                continue;
+            }
+            if let Some(writes) = self.prepared_writes.next() {
+                writes.put(&mut self.buffer);
                 continue;
             }
             let Some(stored) = self.keys.next() else {
@@ -206,6 +218,8 @@ pub struct SnapshotStateLoader {
     keys_left: Option<u64>,
     /// How many pieces of uploads come before them.
     pieces_left: u32,
+    /// The same for the prepared part.
+    prepared_pieces_left: u32,
     /// The key usage data read so far, and what remains.
     uses: (EvictionAccessStats, AccessStatsLeftToLoad),
     /// The same for each namespace.
@@ -288,7 +302,7 @@ impl SnapshotStateLoader {
     pub fn finish(self) -> Result<ShardStateMachine, StateLoadError> {
         match (self.partial, self.keys_left, self.uses) {
             (None, Some(0), (uses, left))
-                if self.pieces_left == 0
+                if (self.pieces_left, self.prepared_pieces_left) == (0, 0)
                     && left.is_empty()
                     && self.activity.iter().all(|(_, left)| left.is_empty()) =>
             {
@@ -301,6 +315,27 @@ impl SnapshotStateLoader {
         }
     }
 
+    fn decode_header(&mut self) -> Result<(), StateLoadError> {
+        let mut input = &self.buffer[..];
+        let (version, mut state, keys) = decode_snapshot_header(&mut input)?;
+        if CONTENT_VERSION_EVICTING <= version {
+            self.uses = decode_access_stats_header(&mut input, version)?;
+        }
+        let namespaces = state.meta.namespaces().list().iter();
+        self.activity =
+            namespaces.map(|_| decode_namespace_evict_state(&mut input, version)).collect::<Result<_, _>>()?;
+        if CONTENT_VERSION_QUEUES < version {
+            decode_release_and_removals(&mut input, &mut state.keyspace)?;
+            self.pieces_left = input.read()?;
+            state.restore_two_phase(input.read()?);
+            self.prepared_pieces_left = input.read()?;
+        }
+        (self.version, self.state, self.keys_left) = (version, state, Some(keys));
+        let taken = self.buffer.len() - input.len();
+        self.buffer.advance(taken);
+        Ok(())
+    }
+
     /// Takes the header, one key or one item off the buffer. If truncated, consumes nothing and needs more input.
     fn decode_next(&mut self) -> Result<(), StateLoadError> {
         let mut input = &self.buffer[..];
@@ -311,24 +346,14 @@ impl SnapshotStateLoader {
                 }
                 *left -= 1;
             }
-            (None, None) => {
-                let (version, mut state, keys) = decode_snapshot_header(&mut input)?;
-                if CONTENT_VERSION_EVICTING <= version {
-                    self.uses = decode_access_stats_header(&mut input, version)?;
-                }
-                let namespaces = state.meta.namespaces().list().iter();
-                self.activity =
-                    namespaces.map(|_| decode_namespace_evict_state(&mut input, version)).collect::<Result<_, _>>()?;
-                if CONTENT_VERSION_QUEUES < version {
-                    decode_release_and_removals(&mut input, &mut state.keyspace)?;
-                    self.pieces_left = input.read()?;
-                }
-                (self.version, self.state) = (version, state);
-                self.keys_left = Some(keys);
-            }
+            (None, None) => return self.decode_header(),
             (None, Some(_)) if 0 < self.pieces_left => {
                 self.state.uploads.append(input.read()?);
                 self.pieces_left -= 1;
+            }
+            (None, Some(_)) if 0 < self.prepared_pieces_left => {
+                self.state.two_phase.append(&input.read::<Bytes>()?);
+                self.prepared_pieces_left -= 1;
             }
             (None, Some(0)) => {
                 let of_namespaces = self.activity.iter_mut().map(|(it, left)| (&mut it.access_stats, left));

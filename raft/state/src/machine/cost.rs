@@ -7,6 +7,7 @@ use crate::commands::string::increment::SUM_BYTES_MAX;
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, UploadStep, WriteRequest};
+use crate::entry::two_phase::TwoPhaseStep;
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
 
@@ -17,6 +18,8 @@ const ITEM_STEPS: u64 = 2;
 const UPLOAD_STEPS: u64 = limits::QUICK_STEPS_MAX + 1;
 /// Steps for staging one of its other pieces.
 const PIECE_STEPS: u64 = 256;
+/// Bytes of a prepared part that take one step to decode.
+const PART_BYTES_PER_STEP: u64 = 64;
 /// Steps for choosing and evicting a key.
 const EVICTION_STEPS: u64 = 4;
 
@@ -32,6 +35,10 @@ impl ShardStateMachine {
     }
 
     pub fn estimate_command_steps(&self, command: &LogCommand) -> u64 {
+        if let LogCommand::TwoPhase(TwoPhaseStep::Finish { is_committed: true, .. }) = command {
+            let steps = self.prepared_part().map(|it| it.steps + u64::from(it.write_bytes) / PART_BYTES_PER_STEP);
+            return steps.unwrap_or(ITEM_STEPS);
+        }
         let Some(request) = command.as_write_request() else { return ITEM_STEPS };
         match request.upload_step() {
             None | Some(UploadStep::Discard) => {}

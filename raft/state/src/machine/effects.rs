@@ -13,21 +13,20 @@
 //! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptResultAndRevision::substitute_result_in`] verifies
 //! it.
 
+use std::sync::Arc;
+
 use steadfast_codec::types::{Revision, Slot};
 use steadfast_codec::{Encode, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ShardStateMachine;
-use crate::commands::check_reply_size;
-use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
+use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::eviction::EVICTION_BYTES;
 use crate::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, Upload, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
-use crate::failure::{Failure, FailureKind};
 use crate::keyspace::AppliedKeyChanges;
-use crate::limit;
 
 #[derive(Debug)]
 pub struct EntryWithScriptsResolved {
@@ -149,6 +148,9 @@ impl ShardStateMachine {
             WriteRequest::batch(Vec::new(), calls, options)
         };
         self.keyspace.upgrade_release(options.release);
+        if self.is_write_blocked(batch) {
+            return (instead(Vec::new()), LogCommandResult::Locked);
+        }
         let staged = match batch.upload.as_deref().map(|(upload, _)| self.uploads.request(upload.id)) {
             Some(None) => return (instead(Vec::new()), LogCommandResult::NoUpload),
             staged => staged.flatten(),
@@ -162,49 +164,18 @@ impl ShardStateMachine {
             return (instead(Vec::new()), LogCommandResult::Write(refused));
         }
         let mut stage = ScriptScratchKeyspace::new(std::mem::take(&mut self.keyspace), options);
-        let mut outputs = Vec::with_capacity(batch.commands.len());
-        let whole = stage.run_atomically(|stage| {
-            let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
-            for (at, call) in batch.calls().enumerate() {
-                let output = match options.script_time.trial_run_failure_of_call(at) {
-                    Some(why) => why.clone().into(),
-                    None => {
-                        stage.run_atomically(|stage| check_reply_size(self.run_staged_call(call, stage, run)?, room))
-                    }
-                };
-                if stage.has_brief_time_limit() && output.failed_with(FailureKind::Slow) {
-                    return Err(NEEDS_FULL_RUN);
-                }
-                if let Some(why) = limit::abort_error_for(&output).filter(|_| options.is_transaction) {
-                    return Err(why);
-                }
-                room = room.saturating_sub(output.approx_bytes());
-                outputs.push(output);
-            }
-            Ok(RedisReply::Done)
-        });
-        let outputs = if whole == RedisReply::Done { outputs } else { vec![whole] };
+        let outputs = stage.run_batch(batch, options, |call| self.key_scope(call, options), run);
         let (keyspace, calls) = stage.into_keyspace_and_writes();
         self.keyspace = keyspace;
         let result = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
         (instead(calls), LogCommandResult::Write(result))
     }
 
-    fn run_staged_call(
-        &self,
-        call: &RedisCall,
-        stage: &mut ScriptScratchKeyspace,
-        run: &mut ScriptRunnerFn<'_>,
-    ) -> Result<RedisReply, Failure> {
-        let Some(script) = call.as_script() else { return Ok(stage.execute_and_record(call)) };
-        let reply = stage.run_script(&script, self.key_scope(call), run)?;
-        Ok(stage.attach_published_messages(reply))
-    }
-
-    fn key_scope(&self, call: &RedisCall) -> ScriptKeyScope {
+    fn key_scope(&self, call: &RedisCall, options: &BatchExecutionContext) -> ScriptKeyScope {
         let all = [0, Slot::COUNT - 1].map(Slot::new);
         match (&self.slots[..], call.keys().next()) {
             ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => ScriptKeyScope::Everywhere,
+            _ if options.may_cross_shards => ScriptKeyScope::Shard(Arc::clone(&self.slots)),
             (_, Some(key)) => ScriptKeyScope::Slot(Slot::for_key_bytes(key)),
             (_, None) => ScriptKeyScope::Nowhere,
         }

@@ -19,7 +19,7 @@
 //! # Invariants
 //!
 //! 1. `now` is the greatest stamp of any applied entry; it never decreases.
-//! 2. Keys of slots that the shard does not own are neither read nor changed.
+//! 2. Keys of slots that the shard does not own, or that are locked, are neither read nor changed.
 //! 3. The shard's rules are those of the latest release that an applied batch has named, and of 0.2 until then.
 
 use std::ops::RangeInclusive;
@@ -28,7 +28,9 @@ use std::sync::Arc;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, SlotMapEpoch};
 
 use self::meta::ClusterMap;
+use self::two_phase::TwoPhaseState;
 use self::uploads::StagedUploads;
+use crate::commands::cross_shard::stage::ShardStage;
 use crate::commands::paged::PagedReply;
 use crate::commands::{self, ReadResultsOrExpiry};
 use crate::context::CommandLimitsAndSeed;
@@ -48,6 +50,7 @@ mod cost;
 pub mod effects;
 pub mod meta;
 pub mod release;
+mod two_phase;
 mod uploads;
 
 /// The contents of one shard: a pure function of its log.
@@ -63,6 +66,7 @@ pub struct ShardStateMachine {
     /// Outside the meta shard it has only namespaces.
     meta: Arc<ClusterMap>,
     uploads: StagedUploads,
+    two_phase: TwoPhaseState,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,11 +85,16 @@ pub struct MemoryGrowth {
     pub key_bytes: u64,
 }
 
+/// Why a shard does not serve a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the slot belongs to another shard, as of epoch {epoch} of the slot map")]
-pub struct NotOwner {
-    /// The version of the slot map that the shard knows. 0: it owns nothing yet.
-    pub epoch: SlotMapEpoch,
+pub enum SlotUnavailable {
+    #[error("the slot belongs to another shard, as of epoch {epoch} of the slot map")]
+    NotOwner {
+        /// The version of the slot map that the shard knows. 0: it owns nothing yet.
+        epoch: SlotMapEpoch,
+    },
+    #[error("a commit across shards has locked the slot")]
+    Locked,
 }
 
 impl ShardStateMachine {
@@ -103,17 +112,21 @@ impl ShardStateMachine {
         let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         self.uploads.remove_expired(self.now());
-        let before = self.revision();
+        let (before, was_locked) = (self.revision(), self.prepared_part().is_some());
         let commands = entry.commands.iter();
         let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
+        // A hot slot may be locked at the start of nearly every entry.
+        if was_locked && self.prepared_part().is_none() {
+            self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
+        }
         if let Some(eviction) = &entry.eviction {
             self.keyspace.record_accesses_and_evict(eviction, before, &mut changes);
         }
         ApplyOutcome { replies, changes }
     }
 
-    pub fn get(&self, key: &Key) -> Result<Option<&StoredKeyValue>, NotOwner> {
-        self.check_owner(Slot::for_key(key))?;
+    pub fn get(&self, key: &Key) -> Result<Option<&StoredKeyValue>, SlotUnavailable> {
+        self.check_available([key.as_bytes()])?;
         Ok(self.keyspace.get(key))
     }
 
@@ -123,10 +136,8 @@ impl ShardStateMachine {
         calls: &[RedisCall],
         now: LogTime,
         context: CommandLimitsAndSeed,
-    ) -> Result<ReadResultsOrExpiry, NotOwner> {
-        if !self.owns_keys(calls.iter().flat_map(RedisCall::keys)) {
-            return Err(NotOwner { epoch: self.epoch });
-        }
+    ) -> Result<ReadResultsOrExpiry, SlotUnavailable> {
+        self.check_available(calls.iter().flat_map(RedisCall::keys))?;
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }
 
@@ -136,11 +147,22 @@ impl ShardStateMachine {
         call: &RedisCall,
         now: LogTime,
         context: CommandLimitsAndSeed,
-    ) -> Result<Result<PagedReply, LogTime>, NotOwner> {
-        if !self.owns_keys(call.keys()) {
-            return Err(NotOwner { epoch: self.epoch });
-        }
+    ) -> Result<Result<PagedReply, LogTime>, SlotUnavailable> {
+        self.check_available(call.keys())?;
         Ok(PagedReply::open(call, &self.keyspace, now, context))
+    }
+
+    /// Checks that a listing would be right: the shard has its slots, and none is locked.
+    pub fn check_listable(&self) -> Result<(), SlotUnavailable> {
+        if self.epoch == SlotMapEpoch(0) {
+            return Err(SlotUnavailable::NotOwner { epoch: self.epoch });
+        }
+        self.prepared_part().map_or(Ok(()), |_| Err(SlotUnavailable::Locked))
+    }
+
+    /// Returns a copy of the data as of `time`, on which requests across shards run.
+    pub fn stage(&self, time: LogTime, release: ReleaseVersion) -> ShardStage {
+        ShardStage::new(self.keyspace.clone(), time, release)
     }
 
     /// Returns the stored keys of `db` with `prefix`, from `from` upwards, except those that another shard owns. A
@@ -250,7 +272,11 @@ impl ShardStateMachine {
 
     fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> LogCommandReply {
         let result = match command {
+            _ if self.is_blocked(command) => LogCommandResult::Locked,
             LogCommand::Write(request) => self.apply_write(request, changes),
+            LogCommand::TwoPhase(step) => {
+                LogCommandResult::TwoPhase { is_accepted: self.apply_two_phase_step(step, changes) }
+            }
             LogCommand::OwnSlots { slots, epoch } => self.assign_slots(slots, *epoch),
             LogCommand::Meta(command) => self.apply_meta_command(command),
         };
@@ -306,8 +332,13 @@ impl ShardStateMachine {
         }
     }
 
-    fn check_owner(&self, slot: Slot) -> Result<(), NotOwner> {
-        if self.owns_slot(slot) { Ok(()) } else { Err(NotOwner { epoch: self.epoch }) }
+    fn check_available<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), SlotUnavailable> {
+        keys.into_iter().try_for_each(|key| {
+            if !self.owns_slot(Slot::for_key_bytes(key)) {
+                return Err(SlotUnavailable::NotOwner { epoch: self.epoch });
+            }
+            if self.keyspace.is_locked(key) { Err(SlotUnavailable::Locked) } else { Ok(()) }
+        })
     }
 
     fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {

@@ -6,6 +6,7 @@ use crate::commands::CommandSpec;
 use crate::entry::LogCommand;
 use crate::entry::meta::MetaCommand;
 use crate::entry::request::WriteRequest;
+use crate::entry::two_phase::TwoPhaseStep;
 
 /// A command is of a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,6 +24,8 @@ impl LogCommand {
     pub fn check_supported(&self) -> Result<(), CommandTooNewError> {
         let release = if let Self::Meta(MetaCommand::Release(release)) = self {
             *release
+        } else if let Self::TwoPhase(TwoPhaseStep::Prepare { part, .. }) = self {
+            part.release
         } else {
             let options = self.as_write_request().and_then(WriteRequest::batch_options);
             options.map_or(ReleaseVersion::FIRST, |options| options.release)

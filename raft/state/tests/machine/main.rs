@@ -5,6 +5,7 @@
 mod batches;
 mod codec;
 mod content;
+mod cross_shard;
 mod databases;
 mod events;
 mod eviction;

@@ -134,6 +134,7 @@ impl ReferenceStateModel {
                 }
                 LogCommandResult::Owned { epoch: SlotMapEpoch(self.epoch) }
             }
+            LogCommand::TwoPhase(_) => unreachable!("`cross_shard` tests these"),
             LogCommand::Meta(command) => {
                 let changed = self.apply_meta_command(command);
                 self.version += u64::from(changed);

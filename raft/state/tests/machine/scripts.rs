@@ -50,7 +50,7 @@ use steadfast_state::entry::request::{
 };
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
-use steadfast_state::machine::{NotOwner, ShardStateMachine, StoredKeyValue};
+use steadfast_state::machine::{ShardStateMachine, SlotUnavailable, StoredKeyValue};
 use steadfast_state::values::collection::{Collection, KeyContent};
 use steadfast_state::values::map::FieldPair;
 use steadfast_state::values::sequence::SequenceItemRef;
@@ -208,7 +208,7 @@ impl GoldenScriptRunner {
             ) {
                 Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
                 Ok(Err(due)) => format!("due at {due}"),
-                Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
+                Err(why) => unavailable(why),
             },
         )
     }
@@ -218,7 +218,7 @@ impl GoldenScriptRunner {
         Ok(match self.state.get(&test_key(name)) {
             Ok(Some(stored)) => format_stored(name, stored),
             Ok(None) => "none".into(),
-            Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
+            Err(why) => unavailable(why),
         })
     }
 
@@ -424,6 +424,7 @@ fn format_step(result: &KeyCommandResult) -> String {
         KeyCommandResult::Deleted { existed: false } => "nothing to delete".into(),
         KeyCommandResult::Incremented(counted) => format!("counted {}", counted.value),
         KeyCommandResult::Output(output) => format_call_reply(output),
+        KeyCommandResult::OfShard { result, .. } => format_step(result),
     }
 }
 
@@ -504,6 +505,8 @@ fn format_reply(reply: &LogCommandReply, command: &LogCommand) -> String {
         LogCommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
         LogCommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
         LogCommandResult::NoUpload => "no upload".into(),
+        LogCommandResult::Locked => "locked".into(),
+        LogCommandResult::TwoPhase { is_accepted } => format!("accepted={is_accepted}"),
         LogCommandResult::OverLimit(violation) => format!("refused: {violation}"),
         LogCommandResult::Meta { version, changed: true } => format!("changed, version={version}"),
         LogCommandResult::Meta { version, changed: false } => format!("void, version={version}"),
@@ -580,4 +583,11 @@ fn format_cluster_map(meta: &ClusterMap) -> String {
         writeln!(out, "operation {id} {request:?} node={node:?} made={changes_made} {ended:?}").expect("a string");
     }
     out
+}
+
+fn unavailable(why: SlotUnavailable) -> String {
+    match why {
+        SlotUnavailable::NotOwner { epoch } => format!("not the owner, epoch={epoch}"),
+        SlotUnavailable::Locked => "locked".to_owned(),
+    }
 }

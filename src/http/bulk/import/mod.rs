@@ -437,7 +437,7 @@ async fn store_key(
 ) -> Result<ImportLineOutcome, ImportStoreError> {
     let ImportWinningLineForKey { put: ImportRecord { key, content, expiry }, more, .. } = latest;
     if key.is_extended() {
-        let checked = node.check_extended_keys_supported(deadline).await;
+        let checked = node.check_release_0_3(deadline).await;
         checked.map_err(|error| ImportStoreError::from_request_error(&error, node, false))?;
     }
     let value = match content {

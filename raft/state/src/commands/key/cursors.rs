@@ -48,26 +48,26 @@ pub struct ScanCursorCodec {
     seed: u64,
 }
 
-/// The cursors of a cluster's only shard: the same in a script as outside.
+/// The cursors of the shards that a script sees. If those are all, they are the same as outside.
 #[derive(Debug)]
 pub struct ShardScanCursors {
     pub(super) cache: Arc<ScanCursors>,
-    codec: ScanCursorCodec,
+    pub(super) codec: ScanCursorCodec,
 }
 
 impl ShardScanCursors {
-    pub fn new(cache: Arc<ScanCursors>, cluster: ClusterId, shard: ShardId) -> Self {
-        Self { cache, codec: ScanCursorCodec::new(cluster, &[shard], vec![shard]) }
+    pub fn new(cache: Arc<ScanCursors>, cluster: ClusterId, shards: &[ShardId]) -> Self {
+        Self { cache, codec: ScanCursorCodec::new(cluster, shards, shards.to_vec()) }
     }
 
-    pub(super) fn cursor_for(&self, key: &[u8]) -> u64 {
-        self.codec.cursor_for(self.codec.all_shards[0], key)
+    pub fn shards(&self) -> &[ShardId] {
+        &self.codec.all_shards
     }
 }
 
 impl Default for ShardScanCursors {
     fn default() -> Self {
-        Self::new(Arc::default(), ClusterId::default(), ShardId(1))
+        Self::new(Arc::default(), ClusterId::default(), &[ShardId(1)])
     }
 }
 

@@ -1,5 +1,7 @@
 //! Existence and types of keys.
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
@@ -19,6 +21,23 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
             Ok(RedisReply::Integer(i64::try_from(there).expect("a bounded count")))
         }))
     }),
+};
+
+/// Reads across shards compare it before and after.
+pub const KEYVERSION: CommandSpec = CommandSpec {
+    name: "KEYVERSION",
+    summary: "Returns a number that changes whenever one of the keys does, even if it comes and goes.",
+    handler: CommandHandler::Read(|args| {
+        let keys = args.remaining_keys()?;
+        Ok(Box::new(move |view| {
+            let version = keys.iter().fold(0, |hash, key| {
+                let state = view.stored_keyspace().last_revision(key).0 << 1 | u64::from(view.get(key).is_some());
+                xxh3_64_with_seed(&state.to_le_bytes(), hash)
+            });
+            Ok(RedisReply::Integer(version.cast_signed()))
+        }))
+    }),
+    ..EXISTS
 };
 
 /// Counts the keys of a database.

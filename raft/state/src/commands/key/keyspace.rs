@@ -1,22 +1,24 @@
-//! Commands about all keys, as scripts and transactions run them: on the leader's copy of a cluster's only shard.
+//! Commands about all keys, as scripts and transactions run them: on copies of all shards.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::Database;
+use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
 
 use super::cursors::ShardScanCursors;
 use super::delete::DELPREFIX;
+use super::exists::RANDOMKEY;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_cursor, parse_integer};
+use crate::commands::cross_shard::keyspace::CrossShardKeyspace;
+use crate::commands::cross_shard::stage::{KeyPage, KeyRange, ShardTotals};
 use crate::commands::glob::{glob_matches, literal_prefix};
-use crate::commands::{CommandSpec, redis_version};
+use crate::commands::{redis_version, run_read_call};
+use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, SeededRng};
 use crate::entry::access::UserRights;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
-use crate::keyspace::KeyspaceReadView;
-use crate::keyspace::stored::StoredKeyValue;
-use crate::keyspace::usage::KeyTotals;
+use crate::keyspace::Keyspace;
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 use crate::values::collection::ValueType;
 
@@ -124,9 +126,8 @@ pub fn check_flush_args(args: &[Bytes]) -> Result<(), Failure> {
 
 /// Returns the call that empties a database in one step.
 pub(crate) fn flush_call(db: Database) -> RedisCall {
-    let (operation, _) = CommandSpec::by_name(DELPREFIX.name.as_bytes()).expect("it is listed");
     let args = vec![Bytes::new(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()];
-    RedisCall { operation, db, args }
+    RedisCall::of(&DELPREFIX, db, args)
 }
 
 /// Whether `INFO` with these arguments has a section that it shows by default.
@@ -135,119 +136,188 @@ pub fn is_info_section_asked(args: &[Bytes], section: &str) -> bool {
     args.is_empty() || args.iter().any(|arg| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
 }
 
+/// Where all keys are.
+#[derive(Debug)]
+pub(crate) enum AllKeys<'a> {
+    /// On a cluster's only shard.
+    OneShard(&'a Keyspace),
+    Shards(&'a mut CrossShardKeyspace),
+}
+
+impl AllKeys<'_> {
+    fn totals(&mut self, shards: &[ShardId]) -> Result<Vec<ShardTotals>, Failure> {
+        match self {
+            Self::OneShard(keyspace) => Ok(vec![ShardTotals::of(keyspace)]),
+            Self::Shards(all) => shards.iter().map(|shard| all.totals(*shard)).collect(),
+        }
+    }
+
+    fn list(&mut self, shard: ShardId, range: KeyRange) -> Result<KeyPage, Failure> {
+        match self {
+            Self::OneShard(keyspace) => Ok(range.list(keyspace)),
+            Self::Shards(all) => all.list(shard, range),
+        }
+    }
+}
+
 /// A command that reads, with as many arguments as it accepts.
 #[derive(Debug)]
 pub(crate) struct KeyspaceRequest<'a> {
-    pub(crate) view: KeyspaceReadView<'a>,
+    pub(crate) keys: AllKeys<'a>,
+    pub(crate) cursors: &'a ShardScanCursors,
+    pub(crate) context: CommandLimitsAndSeed,
     pub(crate) db: Database,
     /// `None`: all.
     pub(crate) rights: Option<&'a UserRights>,
     pub(crate) args: &'a [Bytes],
 }
 
+/// Where a walk over all keys is: shard by shard, and in each ascending.
+type ScanPosition = (ShardId, Bytes);
+
 impl KeyspaceRequest<'_> {
-    pub(crate) fn random_key(&self) -> RedisReply {
-        let mut rng = self.view.seeded_rng();
-        let found = (0..DRAWS_MAX).find_map(|_| self.view.random_key(self.db, rng.next_u64()));
-        found.map_or(RedisReply::Nil, key_reply)
+    fn key_counts(&mut self) -> Result<Vec<u64>, Failure> {
+        let totals = self.keys.totals(self.cursors.shards())?;
+        Ok(totals.iter().map(|shard| shard.dbs[usize::from(self.db.number())].0).collect())
     }
 
-    pub(crate) fn keys(&self) -> Result<RedisReply, Failure> {
+    pub(crate) fn count(&mut self) -> Result<RedisReply, Failure> {
+        Ok(RedisReply::Integer(self.key_counts()?.iter().sum::<u64>().cast_signed()))
+    }
+
+    pub(crate) fn random_key(&mut self) -> Result<RedisReply, Failure> {
+        let counts = self.key_counts()?;
+        let shards = self.cursors.shards().iter().zip(counts).filter(|(_, count)| 0 < *count);
+        let (shards, mut rng): (Vec<_>, _) = (shards.collect(), SeededRng::new(self.context.seed));
+        for (shard, _) in shards.iter().cycle().skip(rng.next_below(shards.len().max(1))).take(DRAWS_MAX) {
+            let draw = RedisCall::of(&RANDOMKEY, self.db, vec![rng.next_u64().cast_signed().to_string().into()]);
+            let found = match &mut self.keys {
+                AllKeys::OneShard(keyspace) => run_read_call(&draw, &keyspace.read_view(keyspace.now(), self.context)),
+                AllKeys::Shards(all) => all.run_on(**shard, &draw, self.context)?,
+            };
+            if found != RedisReply::Nil {
+                return Ok(found);
+            }
+        }
+        Ok(RedisReply::Nil)
+    }
+
+    pub(crate) fn keys(&mut self) -> Result<RedisReply, Failure> {
         let scan = KeyScanArgs { cursor: 0, pattern: &self.args[0], count: usize::MAX, kind: None };
-        self.page(KeyspaceCommand::Keys, &scan, b"").map(|(keys, _)| keys)
+        let (mut keys, _) = self.page(KeyspaceCommand::Keys, &scan, self.start())?;
+        keys.sort();
+        Ok(keys_reply(keys))
     }
 
-    pub(crate) fn scan(&self, cursors: &ShardScanCursors) -> Result<RedisReply, Failure> {
-        let scan = KeyScanArgs::parse(self.args)?;
-        let from = match scan.cursor {
-            0 => Bytes::new(),
-            cursor => match cursors.cache.redeem(cursor) {
-                Some(key) => key,
-                // Another node has issued it.
-                None => {
-                    self.find_key(KeyspaceCommand::Scan, scan.pattern, b"", |it| {
-                        Ok(cursors.cursor_for(it.key()) == cursor)
-                    })?
-                    .ok_or("invalid cursor: this node has not issued it, and its key is gone; begin with 0")?
-                }
-            },
-        };
-        let (keys, next) = self.page(KeyspaceCommand::Scan, &scan, &from)?;
-        let cursor = next.map_or(0, |key| {
-            let cursor = cursors.cursor_for(&key);
+    pub(crate) fn scan(&mut self) -> Result<RedisReply, Failure> {
+        let (scan, cursors) = (KeyScanArgs::parse(self.args)?, self.cursors);
+        let from = if scan.cursor == 0 { self.start() } else { self.seek(&scan)? };
+        let (keys, next) = self.page(KeyspaceCommand::Scan, &scan, from)?;
+        let cursor = next.map_or(0, |(shard, key)| {
+            let cursor = cursors.codec.cursor_for(shard, &key);
             cursors.cache.remember_resume_key(cursor, &key);
             cursor
         });
-        Ok(RedisReply::List(vec![RedisReply::Bytes(cursor.to_string().into()), keys]))
+        Ok(RedisReply::List(vec![RedisReply::Bytes(cursor.to_string().into()), keys_reply(keys)]))
     }
 
-    /// Returns the keys that a scan selects among its count from `from` on, and the next key.
+    fn start(&self) -> ScanPosition {
+        (self.cursors.shards()[0], Bytes::new())
+    }
+
+    fn seek(&mut self, scan: &KeyScanArgs<'_>) -> Result<ScanPosition, Failure> {
+        const UNKNOWN: &str = "invalid cursor: this node has not issued it, and its key is gone; begin with 0";
+        let ShardScanCursors { cache, codec } = self.cursors;
+        let shard = codec.shard_of_cursor(scan.cursor).ok_or(UNKNOWN)?;
+        if let Some(key) = cache.redeem(scan.cursor) {
+            return Ok((shard, key));
+        }
+        // Another node has issued it.
+        let is_meant = |key: &Bytes, _| Ok(codec.cursor_for(shard, key) == scan.cursor);
+        Ok(self.find_key(KeyspaceCommand::Scan, scan, (shard, Bytes::new()), is_meant)?.ok_or(UNKNOWN)?)
+    }
+
+    /// Returns the keys that a scan selects among its count from `from` on, and the position of the next key.
     fn page(
-        &self,
+        &mut self,
         command: KeyspaceCommand,
         scan: &KeyScanArgs<'_>,
-        from: &[u8],
-    ) -> Result<(RedisReply, Option<Bytes>), Failure> {
-        let (mut keys, mut left, mut room) = (Vec::new(), scan.count, self.view.reply_budget());
-        let next = self.find_key(command, scan.pattern, from, |stored| {
+        from: ScanPosition,
+    ) -> Result<(Vec<Bytes>, Option<ScanPosition>), Failure> {
+        let (mut keys, mut left, mut room) = (Vec::new(), scan.count, self.context.reply_budget());
+        let next = self.find_key(command, scan, from, |key, kind| {
             if left == 0 {
                 return Ok(true);
             }
             left -= 1;
-            if scan.selects(stored.key(), stored.kind()) {
-                keys.push(room.charge_reply(key_reply(stored), "use SCAN, with a lower COUNT")?);
+            if scan.selects(key, kind) {
+                room.charge_reply(RedisReply::Bytes(key.clone()), "use SCAN, with a lower COUNT")?;
+                keys.push(key.clone());
             }
             Ok(false)
         })?;
-        Ok((RedisReply::List(keys), next))
+        Ok((keys, next))
     }
 
-    /// Returns the first key from `from` on that `is_it` accepts, among those that have the pattern's literal prefix
-    /// and that the caller may list.
+    /// Returns the first key from a position on that `is_it` accepts, among those that have the pattern's literal
+    /// prefix and that the caller may list.
     fn find_key(
-        &self,
+        &mut self,
         command: KeyspaceCommand,
-        pattern: &[u8],
-        from: &[u8],
-        mut is_it: impl FnMut(&StoredKeyValue) -> Result<bool, Failure>,
-    ) -> Result<Option<Bytes>, Failure> {
-        let (permission, prefix, mut visits) =
-            (command.permission(), literal_prefix(pattern), self.view.visit_budget());
+        scan: &KeyScanArgs<'_>,
+        (first_shard, first_key): ScanPosition,
+        mut is_it: impl FnMut(&Bytes, ValueType) -> Result<bool, Failure>,
+    ) -> Result<Option<ScanPosition>, Failure> {
+        let (permission, prefix) = (command.permission(), literal_prefix(scan.pattern));
         let prefixes = self.rights.map_or(Ok(vec![prefix]), |it| it.permitted_subprefixes(&permission, prefix))?;
-        let keyspace = self.view.stored_keyspace();
-        for stored in prefixes.into_iter().flat_map(|prefix| keyspace.iter_prefix(self.db, prefix, from)) {
-            visits.charge(1 + stored.key().len().saturating_mul(pattern.len()) / GLOB_STEPS_PER_VISIT)?;
-            if stored.exists_at(self.view.now()) && is_it(stored)? {
-                return Ok(Some(Bytes::copy_from_slice(stored.key())));
+        let mut visits = ItemVisitBudget { left: self.context.visits_max, taken: None };
+        let shards = self.cursors.shards().iter().filter(|shard| first_shard <= **shard);
+        for (shard, prefix) in shards.flat_map(|shard| prefixes.iter().map(|prefix| (*shard, *prefix))) {
+            let mut next = Some(if shard == first_shard { first_key.clone() } else { Bytes::new() });
+            while let Some(from) = next {
+                let page = self.keys.list(shard, KeyRange::new(self.db, prefix, from, scan.count))?;
+                for (key, kind) in page.keys {
+                    visits.charge(1 + key.len().saturating_mul(scan.pattern.len()) / GLOB_STEPS_PER_VISIT)?;
+                    if kind.map_or(Ok(false), |kind| is_it(&key, kind))? {
+                        return Ok(Some((shard, key)));
+                    }
+                }
+                next = page.next;
             }
         }
         Ok(None)
     }
 
     /// Returns the fields of `INFO` that a shard knows. Those about the data are left out unless it `has_all_keys`.
-    pub(crate) fn info(&self, has_all_keys: bool) -> RedisReply {
-        let keyspace = self.view.stored_keyspace();
+    pub(crate) fn info(&mut self, release: ReleaseVersion, has_all_keys: bool) -> Result<RedisReply, Failure> {
         let mut sections = vec![
-            ("Server", format!("redis_version:{}\r\n", redis_version(keyspace.release()))),
+            ("Server", format!("redis_version:{}\r\n", redis_version(release))),
             ("Persistence", "loading:0\r\n".to_owned()),
             ("Replication", "role:master\r\n".to_owned()),
         ];
-        if has_all_keys {
-            let mut dbs = String::new();
+        if has_all_keys && is_info_about_data(self.args) {
+            let (totals, mut dbs) = (self.keys.totals(self.cursors.shards())?, String::new());
             for db in Database::all() {
-                let KeyTotals { keys, expiring_keys, .. } = keyspace.db_totals(db);
+                let counts = totals.iter().map(|shard| shard.dbs[usize::from(db.number())]);
+                let (keys, expiring_keys) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
                 if 0 < keys {
                     write!(dbs, "db{db}:keys={keys},expires={expiring_keys},avg_ttl=0\r\n").expect("a text takes all");
                 }
             }
-            sections.extend([("Memory", format!("used_memory:{}\r\n", keyspace.bytes())), ("Keyspace", dbs)]);
+            let bytes: u64 = totals.iter().map(|shard| shard.bytes).sum();
+            sections.extend([("Memory", format!("used_memory:{bytes}\r\n")), ("Keyspace", dbs)]);
         }
         sections.retain(|(name, _)| is_info_section_asked(self.args, name));
         let sections: Vec<_> = sections.iter().map(|(name, fields)| format!("# {name}\r\n{fields}")).collect();
-        RedisReply::Bytes(sections.join("\r\n").into())
+        Ok(RedisReply::Bytes(sections.join("\r\n").into()))
     }
 }
 
-fn key_reply(stored: &StoredKeyValue) -> RedisReply {
-    RedisReply::Bytes(Bytes::copy_from_slice(stored.key()))
+/// Whether `INFO` with these arguments needs all shards.
+pub(crate) fn is_info_about_data(args: &[Bytes]) -> bool {
+    is_info_section_asked(args, "memory") || is_info_section_asked(args, "keyspace")
+}
+
+fn keys_reply(keys: Vec<Bytes>) -> RedisReply {
+    RedisReply::List(keys.into_iter().map(RedisReply::Bytes).collect())
 }

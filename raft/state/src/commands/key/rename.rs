@@ -1,4 +1,4 @@
-//! Moving and copying what is under a key. Both keys are in one slot, whatever their databases.
+//! Moving and copying what is under a key.
 
 use steadfast_codec::types::Key;
 

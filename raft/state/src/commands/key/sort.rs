@@ -5,7 +5,7 @@
 //!                         the item takes the place of the star     the item itself, a field of a hash
 //! ```
 //!
-//! The keys that a pattern names must be in the same slot: its hash tag determines the slot, like that of a key.
+//! A pattern's hash tag determines the slot of the keys that it names. Without one, they may be on any shard.
 
 use std::cmp::Ordering;
 
@@ -109,6 +109,37 @@ pub fn check_patterns_stay_in_slot(args: &[Bytes], slot: Slot) -> Result<(), Fai
     Ok(())
 }
 
+impl RedisCall {
+    /// Whether it is a `SORT` whose patterns may name keys outside the slot of its first.
+    pub fn has_patterns_across_slots(&self) -> bool {
+        CommandSpec::by_number(self.operation).is_some_and(|it| it.keys.has_sort_options)
+            && self.slot().is_some_and(|slot| check_patterns_stay_in_slot(&self.args, slot).is_err())
+    }
+}
+
+/// Returns the keys that a call's patterns name for the items of its first key. Other calls have none.
+pub(crate) fn pattern_keys(call: &RedisCall, view: &KeyspaceReadView<'_>) -> Result<Vec<Key>, Failure> {
+    let Some(operation) = CommandSpec::by_number(call.operation).filter(|it| it.keys.has_sort_options) else {
+        return Ok(Vec::new());
+    };
+    let sort = SortArgs::parse(&mut RedisArgParser::new(operation, call), true)?;
+    let Some(collection) = view.get(&sort.key).and_then(|stored| stored.as_collection()) else { return Ok(Vec::new()) };
+    let patterns = || sort.by.iter().chain(&sort.get);
+    view.visit_budget().charge(collection.len().saturating_mul(1 + patterns().count()))?;
+    let items = items_of(collection)?;
+    let named = items.iter().flat_map(|item| patterns().filter_map(|it| resolve_pattern(call.db, it, item)));
+    Ok(named.map(|(key, _)| key).collect())
+}
+
+fn items_of(collection: &Collection) -> Result<Vec<Bytes>, Failure> {
+    Ok(match collection {
+        Collection::List(list) => list.iter().map(|item| item.to_bytes()).collect(),
+        Collection::Set(set) => set.iter().map(|it| it.name.to_bytes()).collect(),
+        Collection::SortedSet(set) => set.range(0..set.len()).map(|it| it.member.to_bytes()).collect(),
+        Collection::Hash(_) | Collection::Stream(_) | Collection::Bloom(_) => return Err(WRONG_TYPE),
+    })
+}
+
 #[derive(Debug)]
 struct SortArgs {
     key: Key,
@@ -183,14 +214,7 @@ impl SortArgs {
         };
         let patterns = usize::from(by.is_some()) + self.get.len();
         view.visit_budget().charge(collection.len().saturating_mul(1 + patterns))?;
-        let mut items: Vec<Bytes> = match collection {
-            Collection::List(list) => list.iter().map(|item| item.to_bytes()).collect(),
-            Collection::Set(set) => set.iter().map(|it| it.name.to_bytes()).collect(),
-            Collection::SortedSet(set) => set.range(0..set.len()).map(|it| it.member.to_bytes()).collect(),
-            Collection::Hash(_) | Collection::Stream(_) | Collection::Bloom(_) => {
-                return Err(WRONG_TYPE);
-            }
-        };
+        let mut items = items_of(collection)?;
         if !any_order {
             let weighed = items.into_iter().map(|item| to_sort_item(view, self.key.db(), by, alpha, item));
             let mut weighed = weighed.collect::<Result<Vec<_>, Failure>>()?;
@@ -243,6 +267,15 @@ fn lookup_pattern(view: &KeyspaceReadView<'_>, db: Database, pattern: &Bytes, it
     if pattern == SELF_PATTERN {
         return Some(item.clone());
     }
+    let (key, field) = resolve_pattern(db, pattern, item)?;
+    match field {
+        None => Some(view.get_string(&key).ok()??.value().into_bytes()),
+        Some(field) => Some(HashReadView::find(view, &key).ok()??.get(field)?.to_bytes()),
+    }
+}
+
+/// Returns the key, and the field if any, that a pattern names for an item.
+fn resolve_pattern<'a>(db: Database, pattern: &'a [u8], item: &[u8]) -> Option<(Key, Option<&'a [u8]>)> {
     let star = pattern.iter().position(|byte| *byte == b'*')?;
     let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
@@ -251,9 +284,5 @@ fn lookup_pattern(view: &KeyspaceReadView<'_>, db: Database, pattern: &Bytes, it
         None => (behind, None),
     };
     // No key is as long as that.
-    let key = Key::new(db, Bytes::from([before, item, behind].concat())).ok()?;
-    match field {
-        None => Some(view.get_string(&key).ok()??.value().into_bytes()),
-        Some(field) => Some(HashReadView::find(view, &key).ok()??.get(field)?.to_bytes()),
-    }
+    Some((Key::new(db, Bytes::from([before, item, behind].concat())).ok()?, field))
 }

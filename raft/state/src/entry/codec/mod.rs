@@ -99,6 +99,7 @@ impl Decode for TimestampedLogCommands {
 
 const OWN: u8 = 3;
 const META: u8 = 4;
+const TWO_PHASE: u8 = 9;
 
 impl Encode for LogCommand {
     fn put(&self, out: &mut impl ByteSink) {
@@ -109,6 +110,7 @@ impl Encode for LogCommand {
                 SLOTS.put(slots, out);
             }
             Self::Meta(command) => (META, command).put(out),
+            Self::TwoPhase(step) => (TWO_PHASE, step).put(out),
         }
     }
 }
@@ -118,6 +120,7 @@ impl Decode for LogCommand {
         Ok(match input.read()? {
             OWN => Self::OwnSlots { epoch: input.read()?, slots: SLOTS.get(input)? },
             META => Self::Meta(input.read()?),
+            TWO_PHASE => Self::TwoPhase(input.read()?),
             tag => Self::Write(request::decode_write_request(tag, input)?),
         })
     }

@@ -7,6 +7,7 @@
 //!                calls u16, or 65,535 and u32 | call ...
 //!                since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | count u16 | since u64 ...
 //!                if bit 13 is set: | value bytes max u32
+//!                bit 12 says that its scripts may cross shards
 //!                if bit 15 is set, never in the log: | rights
 //!   upload       8 | id u64 | slot u16 | step | 1, 6, or a batch without calls: the mode. Since 0.3
 //!   step         1 piece: offset u32 | total u32 | staged max u32 | bytes; 2 commit: has scripts u8; 3 discard
@@ -15,7 +16,7 @@
 //! A field that a later release adds to requests, such as a session, goes under a new tag in front of one of
 //! these forms. A request without it keeps its bytes.
 
-use steadfast_codec::types::{ReleaseVersion, Revision, Slot};
+use steadfast_codec::types::{ReleaseVersion, Revision};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, LongListCodec,
     layout, limits,
@@ -40,6 +41,8 @@ const HAS_RIGHTS: usize = 1 << 15;
 const HAS_RELEASE: usize = 1 << 14;
 /// Set there if it has a limit on values.
 const HAS_VALUE_LIMIT: usize = 1 << 13;
+/// Set there if its scripts may cross shards.
+const MAY_CROSS_SHARDS: usize = 1 << 12;
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -78,7 +81,7 @@ impl Encode for WriteRequest {
                     || self.transaction_item_count() <= limits::TRANSACTION_ITEMS_MAX,
                     "number of steps",
                 );
-                out.assert_encodable(|| is_in_one_slot(self), "slot of a transaction");
+                out.assert_encodable(|| 0 < self.transaction_item_count(), "number of steps");
                 (TRANSACTION, read_bytes_max, &self.conditions).put(out);
                 out.put_list16(self.commands.iter());
                 otherwise.put(out);
@@ -178,18 +181,10 @@ fn decode_transaction(input: &mut impl ByteSource) -> Result<WriteRequest, Decod
     let then: Vec<KeyCommand> = list(conditions.len()).get(input)?;
     let otherwise = list(conditions.len() + then.len()).get(input)?;
     let request = WriteRequest::transaction(conditions, then, otherwise, found_bytes_max);
-    if !is_in_one_slot(&request) {
-        return Err(DecodeError::OutOfBounds { what: "slot of a transaction" });
+    if request.transaction_item_count() == 0 {
+        return Err(DecodeError::OutOfBounds { what: "number of steps" });
     }
     Ok(request)
-}
-
-/// Whether a transaction has a key, and all its keys are in one slot.
-fn is_in_one_slot(request: &WriteRequest) -> bool {
-    let tested = request.conditions.iter().map(|condition| &condition.key);
-    let mut slots = tested.chain(request.all_commands().filter_map(KeyCommand::key)).map(Slot::for_key);
-    let first = slots.next();
-    first.is_some() && slots.all(|slot| Some(slot) == first)
 }
 
 /// Returns the revisions of the key and of the shard that a `WATCH` saw.
@@ -202,9 +197,10 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
     let has_rights = if options.script_rights.is_some() { HAS_RIGHTS } else { 0 };
     let has_release = if ReleaseVersion::V0_3 <= options.release { HAS_RELEASE } else { 0 };
     let has_value_limit = if options.value_bytes_max == 0 { 0 } else { HAS_VALUE_LIMIT };
+    let may_cross_shards = if options.may_cross_shards { MAY_CROSS_SHARDS } else { 0 };
     let watches = || request.conditions.iter().filter_map(watched_revisions);
     BATCH.put(out);
-    out.put_len16(request.conditions.len() | has_rights | has_release | has_value_limit);
+    out.put_len16(request.conditions.len() | has_rights | has_release | has_value_limit | may_cross_shards);
     for (condition, (revision, _)) in request.conditions.iter().zip(watches()) {
         (&condition.key, revision).put(out);
     }
@@ -225,7 +221,7 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
 
 fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     let count = usize::from(input.read::<u16>()?);
-    let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE | HAS_VALUE_LIMIT))?;
+    let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE | HAS_VALUE_LIMIT | MAY_CROSS_SHARDS))?;
     let (output_bytes_max, visits_max, seed) = input.read()?;
     let mut options = BatchExecutionContext { output_bytes_max, visits_max, seed, ..Default::default() };
     let calls = LongListCodec.decode_len(input)?;
@@ -244,6 +240,7 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
             return Err(DecodeError::OutOfBounds { what: "limit of a batch" });
         }
     }
+    options.may_cross_shards = count & MAY_CROSS_SHARDS != 0;
     options.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
     let conditions = watched.into_iter().enumerate().map(|(index, (key, revision))| Condition {
         key,

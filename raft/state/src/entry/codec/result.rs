@@ -32,6 +32,7 @@ layout!(enum KeyCommandResult, "step result" {
     2 => Stored { created, deadline },
     3 => Deleted { existed },
     4 => Incremented(incremented),
+    5 => OfShard { result: NestedResult, revision, log_time },
 } except Output);
 layout!(struct VersionedValue { value, revision, deadline });
 layout!(struct IncrementResult { value, created, deadline });
@@ -41,6 +42,22 @@ layout!(enum IncrementError, "reason" {
     3 => Overflow { current },
 });
 layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge, 3 => WrongType });
+
+/// The result within a [`KeyCommandResult::OfShard`], which is not one itself.
+struct NestedResult;
+
+impl CustomFieldCodec<Box<KeyCommandResult>> for NestedResult {
+    fn put(&self, result: &Box<KeyCommandResult>, out: &mut impl ByteSink) {
+        result.put(out);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<Box<KeyCommandResult>, DecodeError> {
+        match input.remaining_bytes().first() {
+            Some(&tag @ 5) => Err(DecodeError::UnknownTag { what: "step result", tag }),
+            Some(_) | None => input.read(),
+        }
+    }
+}
 
 /// The result of a request whose mode is not at hand. A transaction's form holds that of a single command too.
 #[derive(Debug)]

@@ -79,7 +79,9 @@ pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBat
         LogCommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
         LogCommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
         LogCommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
-        LogCommandResult::NoUpload => unreachable!("no release before 0.3 has uploads"),
+        LogCommandResult::NoUpload | LogCommandResult::Locked | LogCommandResult::TwoPhase { .. } => {
+            unreachable!("no release before 0.3 has these")
+        }
         LogCommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
         LogCommandResult::Write(result) => match (mode, result.results()) {
             (SingleTxnOrBatchMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
@@ -439,8 +441,7 @@ fn log_entry_decoding_refuses_out_of_bounds_fields() {
     refused(&format!("{transact} 03e9"), "number of steps");
     let gets = "01 0001 6b".repeat(600);
     refused(&format!("{transact} 0000 0258 {gets} 0191"), "number of steps");
-    refused(&format!("{transact} 0000 0000 0000"), "slot of a transaction");
-    refused(&format!("{transact} 0000 0002 01 0001 6b 01 0001 6c 0000"), "slot of a transaction");
+    refused(&format!("{transact} 0000 0000 0000"), "number of steps");
     let own = "0001 03 0000000000000001";
     refused(&format!("{own} 0001 0000 4000"), "slot");
     refused(&format!("{own} 0001 0002 0001"), "slot range");

@@ -1,0 +1,113 @@
+//! The copies of a shard that its leader keeps for a coordinator, each with the [hold](super::write::hold) under which
+//! it was made.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::RngExt as _;
+use steadfast_codec::layout;
+use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, Revision};
+use steadfast_state::commands::cross_shard::stage::ShardStage;
+use tokio::time::{Instant, timeout};
+
+use super::Shard;
+use super::write::hold::Hold;
+use crate::sys::runtime;
+
+/// How long a stage is kept after its last use.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a coordinator waits for its own replica, before it uses the leader's stage.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// Asks a leader for a stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StageTerms {
+    /// The term of shard 0 in which the coordinator leads.
+    pub(crate) coordinator: LeaderTerm,
+    pub(crate) release: ReleaseVersion,
+    pub(crate) hold_time: Duration,
+}
+
+/// Names a stage, and says what it is a copy of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StageTicket {
+    pub(crate) token: u64,
+    pub(crate) position: LogPosition,
+    pub(crate) revision: Revision,
+    pub(crate) time: LogTime,
+}
+
+layout!(struct StageTerms { coordinator, release, hold_time: steadfast_codec::MILLIS32 });
+layout!(struct StageTicket { token, position, revision, time });
+
+#[derive(Debug, Default)]
+pub(super) struct OpenStages(Mutex<BTreeMap<u64, HeldStage>>);
+
+#[derive(Debug)]
+struct HeldStage {
+    coordinator: LeaderTerm,
+    hold: Hold,
+    stage: ShardStage,
+    /// Whether it may own much that the state does not share.
+    has_run: bool,
+    used_at: Instant,
+}
+
+impl Shard {
+    /// Holds the shard, and keeps a copy of it. `None`: this replica does not lead, or stayed busy.
+    pub(crate) async fn open_stage(&self, terms: StageTerms, deadline: Instant) -> Option<StageTicket> {
+        let (hold, content) = self.hold(terms.hold_time, deadline).await?;
+        let (token, revision) = (runtime::task_rng().random(), content.state.revision());
+        let ticket = StageTicket { token, position: hold.position, revision, time: hold.time };
+        self.inner.network.announce_commit_to(terms.coordinator.leader.node(), hold.position.index);
+        let stage = content.state.stage(hold.time, terms.release);
+        let held = HeldStage { coordinator: terms.coordinator, hold, stage, has_run: false, used_at: Instant::now() };
+        self.lock_stages().insert(token, held);
+        Some(ticket)
+    }
+
+    /// Returns a stage like the leader's, from the replica here. `None`: that is not at the same entry.
+    pub(crate) async fn copy_stage(&self, ticket: StageTicket, release: ReleaseVersion) -> Option<ShardStage> {
+        let mut progress = self.watch_progress();
+        let reached = progress.wait_for(|it| it.position.is_some_and(|it| ticket.position.index <= it.index));
+        timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
+        let content = self.read_applied_state();
+        (content.position == Some(ticket.position)).then(|| content.state.stage(ticket.time, release))
+    }
+
+    /// Answers a request to a stage, off the runtime. `None`: the stage is gone.
+    pub(crate) async fn ask_stage(&self, token: u64, request: Bytes) -> Option<Bytes> {
+        let mut held = self.lock_stages().remove(&token)?;
+        let run = move || {
+            let reply = held.stage.handle_encoded(request).map_err(io::Error::other)?;
+            Ok::<_, io::Error>((held, reply))
+        };
+        let ran = self.inner.replica.blocking_thread().run(run).await;
+        let (held, reply) = ran.inspect_err(|error| tracing::error!(%error, "a stage has failed")).ok()?;
+        self.lock_stages().insert(token, HeldStage { has_run: true, used_at: Instant::now(), ..held });
+        Some(reply)
+    }
+
+    /// Drops a stage, and returns its hold unless that has lapsed.
+    pub(crate) fn close_stage(&self, token: u64) -> Option<Hold> {
+        let HeldStage { hold, stage, has_run, .. } = self.lock_stages().remove(&token)?;
+        if has_run || !hold.is_intact() {
+            self.inner.replica.blocking_thread().drop_in_background(stage);
+        }
+        Some(hold).filter(Hold::is_intact)
+    }
+
+    /// Drops the stages whose coordinators are gone: shard 0 has reached `term`.
+    pub(crate) fn close_abandoned_stages(&self, term: LeaderTerm) {
+        let is_abandoned = |it: &HeldStage| it.coordinator < term || IDLE_TIME_MAX < it.used_at.elapsed();
+        let tokens: Vec<_> = self.lock_stages().iter().filter(|(_, it)| is_abandoned(it)).map(|it| *it.0).collect();
+        tokens.into_iter().for_each(|token| drop(self.close_stage(token)));
+    }
+
+    fn lock_stages(&self) -> MutexGuard<'_, BTreeMap<u64, HeldStage>> {
+        self.inner.stages.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

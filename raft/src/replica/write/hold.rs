@@ -1,0 +1,71 @@
+//! A *hold* keeps a leader from proposing for a moment, so that its holder knows the state that the next entry meets.
+//!
+//! ```text
+//!   propose loop   entry | granted ....................... holder's entry | the writes that waited | entry
+//!   holder                 gets the state, works on a copy, proposes        or drops the hold
+//! ```
+//!
+//! Reads go on. A hold lapses after its duration, and its holder can then propose nothing, so no clock affects safety.
+
+use std::time::Duration;
+
+use steadfast_codec::types::{LogPosition, LogTime};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::replica::content::AppliedReplicaState;
+use crate::replica::types::OpenraftLeaderId;
+
+/// Closes once the outcome of the holder's entry is known.
+type EntryInFlight = oneshot::Receiver<()>;
+
+#[derive(Debug)]
+pub(super) struct HoldRequest {
+    pub(super) duration: Duration,
+    pub(super) granted: oneshot::Sender<(Hold, AppliedReplicaState)>,
+}
+
+/// Dropping it lets the leader go on.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    /// The last entry, which is of the leader's own term.
+    pub(crate) position: LogPosition,
+    /// The stamp of the holder's entry.
+    pub(crate) time: LogTime,
+    pub(super) leader: OpenraftLeaderId,
+    end: oneshot::Sender<EntryInFlight>,
+}
+
+impl HoldRequest {
+    /// Returns once the hold has ended.
+    pub(super) async fn grant(self, content: AppliedReplicaState, leader: OpenraftLeaderId, stamp: LogTime) {
+        let Some(position) = content.position else { return };
+        let (end, mut ended) = oneshot::channel();
+        let hold = Hold { position, time: stamp.max(content.state.now()), leader, end };
+        // If the holder has gone, this drops the hold.
+        drop(self.granted.send((hold, content)));
+        let entry = match timeout(self.duration, &mut ended).await {
+            Ok(entry) => entry.ok(),
+            Err(_elapsed) => {
+                ended.close();
+                ended.try_recv().ok()
+            }
+        };
+        if let Some(entry) = entry {
+            drop(entry.await);
+        }
+    }
+}
+
+impl Hold {
+    /// Whether the leader has proposed nothing since it was granted.
+    pub(crate) fn is_intact(&self) -> bool {
+        !self.end.is_closed()
+    }
+
+    /// Makes it last until the result is dropped. `None`: it has lapsed.
+    pub(super) fn extend_for_entry(self) -> Option<oneshot::Sender<()>> {
+        let (done, in_flight) = oneshot::channel();
+        self.end.send(in_flight).ok().map(|()| done)
+    }
+}

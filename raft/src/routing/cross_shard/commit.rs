@@ -1,0 +1,235 @@
+//! The coordinator: it takes batches from the queue, runs them, and commits them in two phases.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use steadfast_codec::types::ShardId;
+use steadfast_codec::{Encode, limits};
+use steadfast_state::commands::cross_shard::keyspace::{Interruption, ShardPart};
+use steadfast_state::entry::tag::TaggedCommand;
+use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
+use tokio::time::{Instant, timeout};
+
+use super::participant::{ParticipantReply, ParticipantStep};
+use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest};
+use super::run::{BatchRun, RanBatch, RanRequest};
+use crate::mutant::Mutant;
+use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
+use crate::replica::Shard;
+use crate::replica::write::propose::ProposalError;
+use crate::replica::write::tags::precomputed_result;
+use crate::routing::RequestRouter;
+use crate::routing::request::ServeAttemptError;
+
+/// How long an entry of a commit may take before the commit is aborted, or left in doubt.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the coordinator waits for the parts to be applied. After that their locks keep readers waiting.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// No request makes a shard wait longer.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(10);
+/// How often an abort is logged again that could not be.
+const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+struct Coordinator<'a> {
+    router: &'a RequestRouter,
+    sequence: u64,
+    /// A commit that may be prepared somewhere, and has no decision in the log.
+    undecided: Option<CommitId>,
+}
+
+/// Why a batch was not committed.
+enum CommitFailure {
+    /// A hold has lapsed, a leader has changed, or a client has given up.
+    Aborted,
+    /// A participant has no room for one of the requests, or for all together.
+    Refused(RequestRefusal),
+    /// The decision may yet be in the log.
+    InDoubt,
+}
+
+/// Coordinates while this node leads shard 0, and sends requests away while it does not.
+pub(crate) async fn run_coordinator(router: Arc<RequestRouter>) {
+    let (queue, mut coordinator) = (&router.coordinator, Coordinator { router: &router, sequence: 0, undecided: None });
+    loop {
+        match coordinator.undecided {
+            Some(_) => drop(timeout(ABORT_RETRY_INTERVAL, queue.wait_until_not_empty()).await),
+            None => queue.wait_until_not_empty().await,
+        }
+        queue.pacer.linger_for_expected_writes().await;
+        coordinator.run_batch(queue.take_batch()).await;
+    }
+}
+
+impl Coordinator<'_> {
+    async fn run_batch(&mut self, mut batch: Vec<QueuedRequest>) {
+        let (router, queue, started) = (self.router, &self.router.coordinator, Instant::now());
+        let meta = router.replicas.get(ShardId::META).filter(|meta| router.replicas.is_confirmed_leader(meta));
+        let term = meta.as_ref().and_then(Shard::leader_position).map(|position| position.term);
+        let is_stale =
+            |it: &mut QueuedRequest| !meta.as_ref().is_some_and(|m| it.tag.is_valid(term, &m.write_outcomes()));
+        for stale in batch.extract_if(.., is_stale) {
+            drop(stale.verdict.send(CommitVerdict::Failed(ServeAttemptError::Retry(None))));
+        }
+        let (Some(meta), Some(term)) = (meta, term) else { return };
+        if let Some(id) = self.undecided.take().filter(|id| id.term == term) {
+            self.log_abort(&meta, id).await;
+        }
+        let Some(hold_time) = batch.iter().map(|it| it.needs.hold_time.min(HOLD_TIME_MAX)).max() else { return };
+        let mut run = BatchRun::new(router, term, hold_time, started + hold_time + ENTRY_TIMEOUT);
+        let Some(RanBatch { results, shards }) =
+            run.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
+        else {
+            run.release(false).await;
+            return batch
+                .into_iter()
+                .for_each(|it| drop(it.verdict.send(CommitVerdict::Failed(ServeAttemptError::Retry(None)))));
+        };
+        queue.push_front(batch.split_off(results.len()));
+        let held_for = started.elapsed();
+        queue.stats.hold_seconds.observe(held_for.as_secs_f64());
+        queue.stats.batch_requests.observe(batch.len() as f64);
+
+        let outcome = if results.iter().any(|it| it.result == Err(Interruption::StageLost)) {
+            run.release(false).await;
+            Err(CommitFailure::Aborted)
+        } else if shards.written_bytes() == 0 {
+            drop(shards);
+            run.release(true).await.then_some(()).ok_or(CommitFailure::Aborted)
+        } else {
+            self.sequence += 1;
+            let id = CommitId { term, sequence: self.sequence };
+            let writers: Vec<_> = batch.iter().zip(&results).filter(|(_, ran)| ran.has_written).collect();
+            self.commit(&meta, run, (id, shards.into_parts(id)), &writers).await
+        };
+        queue.stats.aborts.inc_by(outcome.is_err().into());
+        queue.pacer.expect_writes_after_replies(batch.len(), started.elapsed());
+        // A hold may have lapsed while the batch ran, or on the way to its leader.
+        let needs = BatchNeeds { is_alone: false, hold_time: 3 * held_for };
+        let is_alone = batch.len() == 1;
+        for (request, ran) in batch.into_iter().zip(results) {
+            drop(request.verdict.send(verdict_for(ran, outcome.as_ref().err(), needs, is_alone)));
+        }
+    }
+
+    async fn commit(
+        &mut self,
+        meta: &Shard,
+        mut run: BatchRun<'_>,
+        (id, mut parts): (CommitId, Vec<(ShardId, ShardPart)>),
+        writers: &[(&QueuedRequest, &RanRequest)],
+    ) -> Result<(), CommitFailure> {
+        parts.retain(|(_, part)| !part.writes.is_empty() || !Mutant::ReadsNotPrepared.is_enabled());
+        let participants: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
+        let votes = parts.into_iter().map(|(shard, part)| {
+            let ticket = run.held.remove(&shard).expect("a shard is held before it is used");
+            self.prepare(shard, ticket.token, part)
+        });
+        let (votes, _) = join(join_all(votes), run.release(false)).await;
+        let decided = match votes.into_iter().filter_map(Result::err).max_by_key(CommitFailure::is_refusal) {
+            Some(failure) if !Mutant::CommitWithoutVotes.is_enabled() => Err(failure),
+            Some(_) | None => self.decide(meta, id, participants.clone(), writers).await,
+        };
+        if let Err(CommitFailure::InDoubt) = decided {
+            return decided;
+        }
+        let (router, deadline) = (self.router, Instant::now() + FINISH_TIMEOUT);
+        let finish = ParticipantStep::Log(TwoPhaseStep::Finish { id, is_committed: decided.is_ok() });
+        // One that is not reached looks the decision up in shard 0.
+        let finished = join_all(participants.iter().map(|it| router.ask_participant(*it, finish.clone(), deadline)));
+        if decided.is_ok() {
+            router.coordinator.stats.commits.inc();
+            router.coordinator.stats.prepared_parts.inc_by(participants.len() as u64);
+            finished.await;
+        } else {
+            join(finished, self.log_abort(meta, id)).await;
+        }
+        decided
+    }
+
+    /// Has a shard log its part: the first piece under the hold, any others beside its other writes.
+    async fn prepare(&self, shard: ShardId, token: u64, part: ShardPart) -> Result<(), CommitFailure> {
+        let ShardPart { mut header, mut writes, growth_bytes, grown_key_bytes } = part;
+        if Mutant::PrepareLocksNothing.is_enabled() {
+            header.slots = SlotSet::default();
+        }
+        let (id, total_bytes) = (header.id, header.write_bytes);
+        let mut next_piece = || (writes.len(), writes.split_to(writes.len().min(limits::PIECE_BYTES)));
+        let step = TwoPhaseStep::Prepare { part: header.into(), writes: next_piece().1 };
+        let mut step = ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step };
+        loop {
+            match self.router.ask_participant(shard, step, Instant::now() + ENTRY_TIMEOUT).await {
+                Ok(ParticipantReply::Accepted) => {}
+                Err(RequestError::NotApplied(refusal)) if is_out_of_room(&refusal) => {
+                    return Err(CommitFailure::Refused(refusal));
+                }
+                Ok(_) | Err(_) => return Err(CommitFailure::Aborted),
+            }
+            let (left_bytes @ 1.., writes) = next_piece() else { return Ok(()) };
+            let offset = total_bytes - u32::try_from(left_bytes).expect("it is less than the total");
+            step = ParticipantStep::Log(TwoPhaseStep::Append { id, offset, writes });
+        }
+    }
+
+    /// Logs a decision, with the results that the nodes of `writers` look up should this one die.
+    async fn decide(
+        &self,
+        meta: &Shard,
+        id: CommitId,
+        participants: Vec<ShardId>,
+        writers: &[(&QueuedRequest, &RanRequest)],
+    ) -> Result<(), CommitFailure> {
+        let (step, deadline) = (TwoPhaseStep::Decide { id, participants }, Instant::now() + ENTRY_TIMEOUT);
+        let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
+        let tags = writers.iter().filter_map(|(queued, ran)| {
+            let result = precomputed_result(ran.result.as_ref().ok()?.as_ref().ok()?, &mut room_bytes);
+            Some(TaggedCommand { position: 0, tag: queued.tag.tag, result })
+        });
+        let tags: Vec<_> = tags.collect();
+        let bytes = step.encoded_len() + tags.iter().map(Encode::encoded_len).sum::<usize>();
+        let room = self.router.reserve_log(bytes, true).map_err(CommitFailure::Refused)?;
+        // Under the hold, a question about a tag either has fenced it, or is answered after this entry.
+        let held = meta.hold(ENTRY_TIMEOUT, deadline).await.filter(|(hold, _)| hold.position.term == id.term);
+        let (hold, _) = held.ok_or(CommitFailure::Aborted)?;
+        let is_awaited =
+            |it: &QueuedRequest| it.tag.is_valid(Some(id.term), &meta.write_outcomes()) && it.claim.try_claim();
+        if !writers.iter().all(|(queued, _)| is_awaited(queued)) {
+            return Err(CommitFailure::Aborted);
+        }
+        match meta.propose_held(hold, (step, &tags), room, deadline).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(ProposalError::NotLeader) => Err(CommitFailure::Aborted),
+            Err(_) => Err(CommitFailure::InDoubt),
+        }
+    }
+
+    /// Records an abort for the participants that miss their `Finish`, or prepare after it.
+    async fn log_abort(&mut self, meta: &Shard, id: CommitId) {
+        self.undecided = self.decide(meta, id, Vec::new(), &[]).await.is_err().then_some(id);
+    }
+}
+
+impl CommitFailure {
+    fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+}
+
+fn is_out_of_room(refusal: &RequestRefusal) -> bool {
+    use RequestRefusal::{DiskFull, KeyFull, LogFull, MemoryFull};
+    matches!(refusal, DiskFull { .. } | KeyFull { .. } | LogFull { .. } | MemoryFull { .. })
+}
+
+fn verdict_for(ran: RanRequest, failure: Option<&CommitFailure>, needs: BatchNeeds, was_alone: bool) -> CommitVerdict {
+    match (ran.result, failure) {
+        (Err(why), _) => CommitVerdict::Interrupted(why),
+        (Ok(Ok(result)), None) => CommitVerdict::Done(result),
+        (Ok(Err(violation)), None) => CommitVerdict::Failed(RequestRefusal::OverLimit(violation.into()).into()),
+        (_, Some(CommitFailure::Refused(refusal))) if was_alone => CommitVerdict::Failed(refusal.clone().into()),
+        (_, Some(CommitFailure::Refused(_))) => CommitVerdict::Aborted(BatchNeeds { is_alone: true, ..needs }),
+        (_, Some(CommitFailure::InDoubt)) if ran.has_written => {
+            CommitVerdict::Failed(UnknownOutcomeCause::LeaderChanged { shard: ShardId::META }.into())
+        }
+        (_, Some(CommitFailure::Aborted | CommitFailure::InDoubt)) => CommitVerdict::Aborted(needs),
+    }
+}

@@ -1,0 +1,169 @@
+//! The requests that wait for the coordinator on this node, and what it counts.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
+use steadfast_state::commands::cross_shard::keyspace::Interruption;
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::WriteRequest;
+use tokio::sync::{Notify, oneshot};
+
+use crate::replica::counts::new_latency_histogram;
+use crate::replica::write::pacer::ProposalPacer;
+use crate::replica::write::propose::ProposalWithdrawalFlag;
+use crate::replica::write::tags::TermTag;
+use crate::routing::request::ServeAttemptError;
+
+#[derive(Debug, Default)]
+pub(crate) struct CoordinatorQueue {
+    waiting: Mutex<VecDeque<QueuedRequest>>,
+    arrived: Notify,
+    /// Gathers the clients that were just answered into one batch.
+    pub(super) pacer: ProposalPacer,
+    /// Shards that did not grant a hold. Requests for them wait outside the batches.
+    unavailable: Mutex<BTreeSet<ShardId>>,
+    /// Held while slow scripts are tried.
+    pub(super) trial: tokio::sync::Mutex<()>,
+    pub(crate) stats: CrossShardStats,
+}
+
+#[derive(Debug)]
+pub(super) struct QueuedRequest {
+    pub(super) request: Arc<WriteRequest>,
+    pub(super) tag: TermTag,
+    pub(super) needs: BatchNeeds,
+    /// The coordinator takes it just before it decides to commit.
+    pub(super) claim: ProposalWithdrawalFlag,
+    pub(super) verdict: oneshot::Sender<CommitVerdict>,
+}
+
+/// What a request has learnt from its earlier attempts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchNeeds {
+    pub(super) is_alone: bool,
+    pub(super) hold_time: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum CommitVerdict {
+    Done(WriteResult),
+    Failed(ServeAttemptError),
+    /// It had no effect, for a reason of its own.
+    Interrupted(Interruption),
+    /// Its batch was aborted.
+    Aborted(BatchNeeds),
+}
+
+impl CoordinatorQueue {
+    /// Returns whether there was room.
+    pub(super) fn push(&self, request: QueuedRequest) -> bool {
+        let mut waiting = lock(&self.waiting);
+        let has_room = waiting.len() < limits::PROPOSALS_INFLIGHT_MAX;
+        if has_room {
+            waiting.push_back(request);
+            self.pacer.record_queued();
+            self.arrived.notify_one();
+        }
+        has_room
+    }
+
+    /// Puts back the end of a batch, which did not run.
+    pub(super) fn push_front(&self, requests: Vec<QueuedRequest>) {
+        let mut waiting = lock(&self.waiting);
+        for request in requests.into_iter().rev() {
+            waiting.push_front(request);
+            self.pacer.record_queued();
+        }
+    }
+
+    pub(super) async fn wait_until_not_empty(&self) {
+        while lock(&self.waiting).is_empty() {
+            self.arrived.notified().await;
+        }
+    }
+
+    /// Takes the next requests, without those whose clients have given up.
+    pub(super) fn take_batch(&self) -> Vec<QueuedRequest> {
+        let mut waiting = lock(&self.waiting);
+        let shared = waiting.iter().take(limits::COMMIT_REQUESTS_MAX).take_while(|it| !it.needs.is_alone);
+        let count = shared.count().max(1).min(waiting.len());
+        self.pacer.record_dequeued(count);
+        waiting.drain(..count).filter(|it| !it.verdict.is_closed()).collect()
+    }
+
+    pub(super) fn unavailable_shards(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
+        lock(&self.unavailable)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Clones share state.
+#[derive(Clone, Debug)]
+pub(crate) struct CrossShardStats {
+    /// Of the requests that this node took from its clients.
+    pub(crate) request_seconds: Histogram,
+    pub(crate) rerouted_scripts: Counter,
+    pub(crate) reads: Counter,
+    pub(crate) read_retries: Counter,
+    /// Of this node as the coordinator.
+    pub(super) batch_requests: Histogram,
+    pub(super) hold_seconds: Histogram,
+    pub(super) commits: Counter,
+    pub(super) prepared_parts: Counter,
+    pub(super) aborts: Counter,
+    pub(super) remote_calls: Counter,
+}
+
+impl Default for CrossShardStats {
+    fn default() -> Self {
+        Self {
+            request_seconds: new_latency_histogram(),
+            rerouted_scripts: Counter::default(),
+            reads: Counter::default(),
+            read_retries: Counter::default(),
+            batch_requests: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
+            hold_seconds: new_latency_histogram(),
+            commits: Counter::default(),
+            prepared_parts: Counter::default(),
+            aborts: Counter::default(),
+            remote_calls: Counter::default(),
+        }
+    }
+}
+
+impl CrossShardStats {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("cross_shard");
+        for (name, help, histogram) in [
+            (
+                "request_seconds",
+                "Latency of the requests that this node sent to the coordinator",
+                &self.request_seconds,
+            ),
+            ("batch_requests", "Requests per batch coordinated here", &self.batch_requests),
+            ("hold_seconds", "Time for which a batch coordinated here paused its shards' writes", &self.hold_seconds),
+        ] {
+            registry.register(name, help, histogram.clone());
+        }
+        for (name, help, counter) in [
+            ("rerouted_scripts", "Scripts that began on one shard and needed others", &self.rerouted_scripts),
+            ("reads", "Reads of several shards that began without the coordinator", &self.reads),
+            ("read_retries", "Attempts of those that met a concurrent write or a lagging replica", &self.read_retries),
+            ("commits", "Two-phase commits coordinated here", &self.commits),
+            ("prepared_parts", "Shards that took part in them; each logs two entries", &self.prepared_parts),
+            ("aborts", "Batches coordinated here that were aborted and ran again", &self.aborts),
+            ("remote_calls", "Round trips from batches to shards without a replica here", &self.remote_calls),
+        ] {
+            registry.register(name, help, counter.clone());
+        }
+    }
+}

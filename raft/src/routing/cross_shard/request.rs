@@ -1,0 +1,182 @@
+//! One request across shards: from the node that took it to the coordinator, and there through as many batches as it
+//! takes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_codec::types::{Revision, ShardId};
+use steadfast_codec::{ByteSink, DecodeError, Encode};
+use steadfast_state::commands::cross_shard::keyspace::Interruption;
+use steadfast_state::entry::call::ScriptTimeLimit;
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::WriteRequest;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::participant::ParticipantStep;
+use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest};
+use super::run::BatchRun;
+use crate::node::api::{
+    ForwardingMode, FreshnessGuarantee, InflightLimitKind, RequestError, ShardResponse, UnknownOutcomeCause,
+};
+use crate::node::elapsed_ms;
+use crate::replica::Shard;
+use crate::replica::write::propose::ProposalWithdrawalFlag;
+use crate::replica::write::scripts::{time_after_trial, trial_of};
+use crate::replica::write::tags::TermTag;
+use crate::routing::RequestRouter;
+use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use crate::routing::write::overloaded_error;
+
+/// The time for which shards are held if nothing asks for more. It is how long a stalled participant delays others.
+const HOLD_TIME_MIN: Duration = Duration::from_millis(100);
+/// Bytes of a request that add a millisecond to that.
+const BYTES_PER_HOLD_MS: usize = 4 << 10;
+
+/// A request on its way to the coordinator. It travels as a tagged write.
+struct CrossShardWrite<'a>(&'a WriteRequest);
+
+impl ShardRequest for CrossShardWrite<'_> {
+    type Response = ShardResponse<WriteResult>;
+
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(ShardId::META)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.0.is_read_only() || self.0.batch_options().is_some() && !self.0.calls().any(|call| call.is_write())
+    }
+
+    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
+        router.attempt_tagged(self.0, attempt).await
+    }
+
+    async fn serve(&self, _: &RequestRouter, _: &Shard, _: Instant) -> AttemptResult<Self::Response> {
+        unreachable!("it is served with its tag")
+    }
+
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        self.0.encode_request(out);
+    }
+
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
+        self.0.encode_response(response, out);
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        self.0.decode_response(tag, input)
+    }
+}
+
+impl RequestRouter {
+    /// Runs a request on whichever shards it needs, exactly once. All nodes must run 0.3.
+    pub(crate) async fn write_across_shards(
+        &self,
+        request: &WriteRequest,
+        deadline: Instant,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        let started = Instant::now();
+        let result =
+            self.route_and_serve_with_retries(&CrossShardWrite(request), ForwardingMode::Proxy, deadline).await;
+        self.coordinator.stats.request_seconds.observe(started.elapsed().as_secs_f64());
+        result
+    }
+
+    /// Serves a request as the leader of shard 0, which is `meta`.
+    pub(in crate::routing) async fn coordinate(
+        &self,
+        meta: &Shard,
+        request: &WriteRequest,
+        tag: TermTag,
+        deadline: Instant,
+    ) -> AttemptResult<ShardResponse<WriteResult>> {
+        let hold_time = HOLD_TIME_MIN + Duration::from_millis((request.encoded_len() / BYTES_PER_HOLD_MS) as u64);
+        let mut needs = BatchNeeds { is_alone: false, hold_time };
+        let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
+        loop {
+            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), tag), needs, deadline).await? {
+                CommitVerdict::Done(result) => {
+                    let now = meta.time().current_log_time().unwrap_or_default();
+                    let header = self.leader_header(meta, tag.term, Revision(0), now);
+                    return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result));
+                }
+                CommitVerdict::Failed(error) => return Err(error),
+                CommitVerdict::Aborted(more) => {
+                    needs.is_alone |= more.is_alone;
+                    needs.hold_time = needs.hold_time.max(more.hold_time);
+                }
+                CommitVerdict::Interrupted(Interruption::StageLost) => needs.is_alone = true,
+                CommitVerdict::Interrupted(Interruption::Unavailable(shard)) => {
+                    self.wait_for_participant(shard, deadline).await?;
+                }
+                CommitVerdict::Interrupted(Interruption::NeedsFullRun) => {
+                    let (script_time, took) = self.try_slow_scripts(meta, (request, tag), deadline).await?;
+                    attempt = Arc::new(request.clone().with_script_time(script_time));
+                    needs = BatchNeeds { is_alone: true, hold_time: needs.hold_time + 2 * took };
+                }
+            }
+        }
+    }
+
+    async fn submit_to_coordinator(
+        &self,
+        meta: &Shard,
+        (request, tag): (Arc<WriteRequest>, TermTag),
+        needs: BatchNeeds,
+        deadline: Instant,
+    ) -> AttemptResult<CommitVerdict> {
+        let (started, claim, (sender, verdict)) =
+            (Instant::now(), ProposalWithdrawalFlag::default(), oneshot::channel());
+        if !self.coordinator.push(QueuedRequest { request, tag, needs, claim: claim.clone(), verdict: sender }) {
+            return Err(overloaded_error(InflightLimitKind::Proposals));
+        }
+        match timeout_at(deadline, verdict).await {
+            Ok(Ok(verdict)) => Ok(verdict),
+            _ if !claim.try_claim() => {
+                Err(UnknownOutcomeCause::Deadline { shard: ShardId::META, waited_ms: elapsed_ms(started) }.into())
+            }
+            Err(_elapsed) if self.replicas.is_confirmed_leader(meta) => {
+                Err(overloaded_error(InflightLimitKind::Commits))
+            }
+            Ok(Err(_)) | Err(_) => Err(ServeAttemptError::Retry(None)),
+        }
+    }
+
+    /// Waits outside the batches until a shard can take part again, or fails as a read of that shard does.
+    async fn wait_for_participant(&self, shard: ShardId, deadline: Instant) -> AttemptResult<()> {
+        self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map_err(ServeAttemptError::Failed)?;
+        self.coordinator.unavailable_shards().remove(&shard);
+        Ok(())
+    }
+
+    /// Runs a batch on copies while writes go on, to learn which of its scripts never end. Returns the time to run it
+    /// with, and how long the others took.
+    async fn try_slow_scripts(
+        &self,
+        meta: &Shard,
+        (batch, tag): (&WriteRequest, TermTag),
+        deadline: Instant,
+    ) -> AttemptResult<(ScriptTimeLimit, Duration)> {
+        let overloaded = || overloaded_error(InflightLimitKind::Commits);
+        let _turn = timeout_at(deadline, self.coordinator.trial.lock()).await.map_err(|_elapsed| overloaded())?;
+        let trial = Arc::new(trial_of(batch));
+        while Instant::now() < deadline {
+            let (started, mut run) = (Instant::now(), BatchRun::new(self, tag.term, Duration::ZERO, deadline));
+            let ran = run.execute(meta, vec![Arc::clone(&trial)]).await.and_then(|mut ran| ran.results.pop());
+            run.release(false).await;
+            match ran.map(|ran| ran.result) {
+                Some(Ok(result)) => {
+                    let time = time_after_trial(result.iter().flat_map(WriteResult::call_replies));
+                    let has_failed =
+                        matches!(&time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == batch.commands.len());
+                    return Ok((time, if has_failed { Duration::ZERO } else { started.elapsed() }));
+                }
+                Some(Err(Interruption::Unavailable(shard))) => self.wait_for_participant(shard, deadline).await?,
+                Some(Err(Interruption::StageLost | Interruption::NeedsFullRun)) => {}
+                None => break,
+            }
+        }
+        Err(overloaded())
+    }
+}

@@ -1,0 +1,203 @@
+//! Runs one call across shards, in the first way that fits it:
+//!
+//! | Its keys | It runs | The shards log |
+//! |---|---|---|
+//! | are on one shard | there | the call |
+//! | are independent | [split](super::split) | its parts |
+//! | are those of `LMOVE` or `SMOVE` | as a removal and an insertion | those |
+//! | are any others | on copies of them | the values that it stored |
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use steadfast_codec::types::ShardId;
+
+use super::keyspace::{CrossShardKeyspace, Interruption, too_large_to_copy};
+use super::split::ReplyMerge;
+use super::stage::{ExpiringValue, StagedOutcome, StagedWrite};
+use crate::commands::key::sort;
+use crate::commands::list::pop::{LPOP, RPOP};
+use crate::commands::list::push::{LPUSH, RPUSH};
+use crate::commands::set::change::{SADD, SREM};
+use crate::commands::set::get::SCARD;
+use crate::commands::{CommandSpec, check_reply_size, run_call};
+use crate::context::CommandLimitsAndSeed;
+use crate::entry::call::{RedisCall, RedisReply};
+use crate::entry::request::{BatchExecutionContext, WriteRequest};
+use crate::failure::Failure;
+use crate::keyspace::AppliedKeyChanges;
+use crate::keyspace::event::{KeyEffect, KeyEvent};
+
+impl CrossShardKeyspace {
+    /// Runs a call that is no script. One that fails has changed nothing.
+    pub(crate) fn run_call(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> RedisReply {
+        if let Some(shard) = call.only_shard(|key| self.owner_of(key)) {
+            return self.run_on(shard, call, context).unwrap_or_else(RedisReply::from);
+        }
+        let savepoint = self.savepoint();
+        let output = self.run_across(call, context).and_then(|it| check_reply_size(it, context.reply_bytes_max));
+        let is_refused = output == Ok(RedisReply::Integer(0)) && call.name().starts_with("MSET");
+        if output.is_err() || is_refused {
+            self.roll_back_to(savepoint);
+        }
+        output.unwrap_or_else(RedisReply::from)
+    }
+
+    /// Runs calls that have one shard each, with one message per shard. `None` stands for a call that did not run,
+    /// because the replies before it were too large.
+    pub(super) fn run_side_by_side(
+        &mut self,
+        calls: &[(ShardId, &RedisCall)],
+        mut context: CommandLimitsAndSeed,
+    ) -> Result<Vec<Option<RedisReply>>, Failure> {
+        let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+        for (position, (shard, call)) in calls.iter().enumerate() {
+            let (positions, writes) = by_shard.entry(*shard).or_default();
+            positions.push(position);
+            writes.push(self.staged_call(call, context));
+            context = context.for_next_call(context.reply_bytes_max);
+        }
+        let mut replies = vec![None; calls.len()];
+        for (shard, (positions, writes)) in by_shard {
+            for (position, outcome) in
+                positions.into_iter().zip(self.run_writes(shard, writes, context.reply_bytes_max)?)
+            {
+                replies[position] = reply_of(outcome);
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Runs a call on this shard, and returns its failure as an error.
+    pub(crate) fn run_on(
+        &mut self,
+        shard: ShardId,
+        call: &RedisCall,
+        context: CommandLimitsAndSeed,
+    ) -> Result<RedisReply, Failure> {
+        let outcome = self.run_writes(shard, vec![self.staged_call(call, context)], usize::MAX)?.pop();
+        let reply = outcome.and_then(reply_of).ok_or_else(|| self.interrupt(Interruption::StageLost))?;
+        if let RedisReply::Failed(why) = reply { Err(why) } else { Ok(reply) }
+    }
+
+    fn staged_call(&self, call: &RedisCall, context: CommandLimitsAndSeed) -> StagedWrite {
+        let narrow = |limit: usize| u32::try_from(limit).unwrap_or(u32::MAX);
+        let options = BatchExecutionContext {
+            release: self.release(),
+            output_bytes_max: narrow(context.reply_bytes_max),
+            visits_max: narrow(context.visits_max),
+            value_bytes_max: narrow(context.value_bytes_max),
+            seed: context.seed,
+            ..BatchExecutionContext::default()
+        };
+        StagedWrite::Request(WriteRequest::batch(Vec::new(), [call.clone()], options))
+    }
+
+    fn run_across(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
+        if call.slot().is_none() {
+            let everywhere = self.cursors().shards().iter().map(|shard| (*shard, call.clone())).collect();
+            return self.run_parts(everywhere, &ReplyMerge::Sum, context);
+        }
+        if let Some((parts, merge)) = call.split(|key| self.owner_of(key)) {
+            return self.run_parts(parts, &merge, context);
+        }
+        let is_left = |end: &Bytes| end.eq_ignore_ascii_case(b"LEFT");
+        match (call.name(), &call.args[..]) {
+            ("LMOVE" | "BLMOVE", [_, _, from, to, ..]) => {
+                let (pop, push) =
+                    (if is_left(from) { &LPOP } else { &RPOP }, if is_left(to) { &LPUSH } else { &RPUSH });
+                self.move_item(call, pop, push, context)
+            }
+            ("RPOPLPUSH" | "BRPOPLPUSH", _) => self.move_item(call, &RPOP, &LPUSH, context),
+            ("SMOVE", _) => self.move_member(call, context),
+            _ => self.run_on_copies(call, context),
+        }
+    }
+
+    fn run_parts(
+        &mut self,
+        parts: Vec<(ShardId, RedisCall)>,
+        merge: &ReplyMerge,
+        mut context: CommandLimitsAndSeed,
+    ) -> Result<RedisReply, Failure> {
+        let mut replies = Vec::with_capacity(parts.len());
+        for (shard, part) in parts {
+            let reply = self.run_on(shard, &part, context)?;
+            if merge.ends_at(&reply) {
+                return Ok(reply);
+            }
+            context.reply_bytes_max = context.reply_bytes_max.saturating_sub(reply.approx_bytes());
+            replies.push(reply);
+        }
+        Ok(merge.merge(replies))
+    }
+
+    /// Runs an operation whose first argument is its key, in the database of `call`.
+    fn run_step(
+        &mut self,
+        call: &RedisCall,
+        (operation, args): (&CommandSpec, &[&Bytes]),
+        context: CommandLimitsAndSeed,
+    ) -> Result<RedisReply, Failure> {
+        let step = RedisCall::of(operation, call.db, args.iter().copied().cloned().collect());
+        self.run_on(self.owner_of(args[0]), &step, context)
+    }
+
+    fn move_item(
+        &mut self,
+        call: &RedisCall,
+        pop: &CommandSpec,
+        push: &CommandSpec,
+        context: CommandLimitsAndSeed,
+    ) -> Result<RedisReply, Failure> {
+        let popped = self.run_step(call, (pop, &[&call.args[0]]), context)?;
+        if let RedisReply::Bytes(item) = &popped {
+            self.run_step(call, (push, &[&call.args[1], item]), context)?;
+        }
+        Ok(popped)
+    }
+
+    fn move_member(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
+        const NO: RedisReply = RedisReply::Integer(0);
+        let [from, to, member] = &call.args[..] else { unreachable!("the call was validated") };
+        if self.run_step(call, (&SCARD, &[from]), context)? == NO {
+            return Ok(NO);
+        }
+        // Its type is checked even if nothing moves.
+        self.run_step(call, (&SCARD, &[to]), context)?;
+        let removed = self.run_step(call, (&SREM, &[from, member]), context)?;
+        if removed != NO {
+            self.run_step(call, (&SADD, &[to, member]), context)?;
+        }
+        Ok(removed)
+    }
+
+    fn run_on_copies(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
+        let mut copies = self.gather(call.stored_keys())?;
+        let named = sort::pattern_keys(call, &copies.read_view(copies.now(), context))?;
+        for stored in self.gather(named)?.iter() {
+            copies.store(stored.clone());
+        }
+        let mut changes = AppliedKeyChanges::default();
+        let output = run_call(call, &mut copies, &mut changes, context);
+        for KeyEvent { key, effect, .. } in changes.events {
+            let value = ExpiringValue::of(&copies, &key).filter(|_| effect != KeyEffect::Deleted);
+            let shard = self.owner_of(key.as_bytes());
+            let left_bytes = self.budget.copied_bytes.checked_sub(value.as_ref().map_or(0, |it| it.accounted_bytes()));
+            self.budget.copied_bytes = left_bytes.ok_or_else(too_large_to_copy)?;
+            let store = StagedWrite::Store { key, value, operation: call.operation };
+            if let Some(StagedOutcome::OverLimit(violation)) = self.run_writes(shard, vec![store], usize::MAX)?.pop() {
+                return Err(Failure::from(&violation));
+            }
+        }
+        Ok(output)
+    }
+}
+
+fn reply_of(outcome: StagedOutcome) -> Option<RedisReply> {
+    match outcome {
+        StagedOutcome::Ran { result, .. } => result.into_call_replies()?.pop(),
+        StagedOutcome::Failed(why) => Some(why.into()),
+        StagedOutcome::OverLimit(violation) => Some(Failure::from(&violation).into()),
+    }
+}

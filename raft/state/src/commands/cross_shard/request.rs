@@ -1,0 +1,180 @@
+//! Runs a request across shards, with the results that [`crate::commands::request`] has on one.
+
+use std::collections::BTreeMap;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
+
+use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget};
+use super::stage::{StagedOutcome, StagedWrite};
+use crate::commands::check_reply_size;
+use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
+use crate::context::CommandLimitsAndSeed;
+use crate::entry::call::{RedisReply, ScriptTimeLimit};
+use crate::entry::namespace::NamespaceViolation;
+use crate::entry::reply::{KeyCommandResult, WriteResult};
+use crate::entry::request::{BatchExecutionContext, KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use crate::failure::Failure;
+use crate::limit;
+
+/// What a request comes to, if its shards could be reached.
+type RequestResult = Result<WriteResult, NamespaceViolation>;
+
+impl CrossShardKeyspace {
+    /// Runs a request after those before it. One that is interrupted, or exceeds a limit, leaves no writes.
+    pub fn run_request(
+        mut self,
+        request: &WriteRequest,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> (Self, Result<RequestResult, Interruption>) {
+        let is_brief =
+            request.has_scripts() && request.batch_options().is_some_and(|it| it.script_time == ScriptTimeLimit::Brief);
+        self.budget = RequestBudget {
+            round_trips: if is_brief { limits::SCRIPT_BRIEF_ROUND_TRIPS_MAX } else { usize::MAX },
+            copied_bytes: 2 * CommandLimitsAndSeed::for_atomicity_mode(&request.mode).value_bytes_max as u64,
+        };
+        let savepoint = self.savepoint();
+        let result = match (self.conditions_hold(request), &request.mode) {
+            (Err(why), _) => Err(why),
+            (Ok(succeeded), SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max }) => {
+                let commands = if succeeded { &request.commands[..] } else { otherwise };
+                self.run_transaction(commands, succeeded, *read_bytes_max)
+            }
+            (Ok(false), _) => Ok(Ok(WriteResult::ConditionFailed { current: None })),
+            (Ok(true), SingleTxnOrBatchMode::Single) => self.run_transaction(&request.commands, true, 0),
+            (Ok(true), SingleTxnOrBatchMode::Batch(options)) => {
+                let outputs;
+                (self, outputs) = self.run_batch(request, options, run);
+                Ok(Ok(WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output))))
+            }
+        };
+        let has_run = matches!(&result, Ok(Ok(it)) if !matches!(it, WriteResult::Aborted { .. }));
+        if !has_run || self.interruption.is_some() {
+            self.roll_back_to(savepoint);
+        }
+        let result = match self.interruption.take() {
+            Some(why) => Err(why),
+            None => result.or(Err(Interruption::StageLost)),
+        };
+        (self, result)
+    }
+
+    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, Failure> {
+        let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+        for condition in &request.conditions {
+            by_shard.entry(self.owner_of(condition.key.as_bytes())).or_default().push(condition.clone());
+        }
+        for (shard, conditions) in by_shard {
+            let check = match request.batch_options() {
+                Some(_) => {
+                    let options = BatchExecutionContext { release: self.release(), ..BatchExecutionContext::default() };
+                    WriteRequest::batch(conditions, [], options)
+                }
+                None => WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0),
+            };
+            if !matches!(self.run_part(shard, check)?, Ok(WriteResult::Executed { succeeded: true, .. })) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn run_part(&mut self, shard: ShardId, part: WriteRequest) -> Result<RequestResult, Failure> {
+        match self.run_writes(shard, vec![StagedWrite::Request(part)], usize::MAX)?.pop() {
+            Some(StagedOutcome::Ran { result, .. }) => Ok(Ok(result)),
+            Some(StagedOutcome::OverLimit(violation)) => Ok(Err(violation)),
+            Some(StagedOutcome::Failed(_)) | None => Err(self.interrupt(Interruption::StageLost)),
+        }
+    }
+
+    /// Each command has one key, so those of different shards do not depend on each other.
+    fn run_transaction(
+        &mut self,
+        commands: &[KeyCommand],
+        succeeded: bool,
+        read_bytes_max: u32,
+    ) -> Result<RequestResult, Failure> {
+        let mut by_shard = BTreeMap::<_, (Vec<u16>, Vec<_>)>::new();
+        for (index, command) in (0..).zip(commands) {
+            let key = command.key().expect("calls go in batches");
+            let (indexes, commands) = by_shard.entry(self.owner_of(key.as_bytes())).or_default();
+            indexes.push(index);
+            commands.push(command.clone());
+        }
+        let (mut results, mut aborts, mut violations) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let (mut left_bytes, written_before) = (read_bytes_max, self.written_bytes());
+        for (shard, (indexes, commands)) in by_shard {
+            match self.run_part(shard, WriteRequest::transaction(Vec::new(), commands, Vec::new(), left_bytes))? {
+                Ok(WriteResult::Executed { results: of_shard, .. }) => {
+                    let (revision, log_time) = self.revision_and_time(shard);
+                    for (index, result) in indexes.into_iter().zip(of_shard) {
+                        if let KeyCommandResult::Found(Some(found)) = &result {
+                            left_bytes -= u32::try_from(found.value.as_bytes().len()).expect("it was within the limit");
+                        }
+                        results.insert(index, KeyCommandResult::OfShard { result: result.into(), revision, log_time });
+                    }
+                }
+                Ok(WriteResult::Aborted { index, reason, .. }) => {
+                    aborts.insert(indexes[usize::from(index)], reason);
+                }
+                Ok(WriteResult::ConditionFailed { .. }) => unreachable!("it has no conditions"),
+                Err(violation) => violations.push(violation),
+            }
+        }
+        let changed = written_before < self.written_bytes();
+        Ok(match (aborts.pop_first(), violations.pop()) {
+            (Some((index, reason)), _) => Ok(WriteResult::Aborted { succeeded, index, reason }),
+            (None, Some(violation)) => Err(violation),
+            (None, None) => Ok(WriteResult::Executed { succeeded, changed, results: results.into_values().collect() }),
+        })
+    }
+
+    fn run_batch(
+        mut self,
+        batch: &WriteRequest,
+        options: &BatchExecutionContext,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> (Self, Vec<RedisReply>) {
+        if batch.has_scripts() {
+            let mut stage = ScriptScratchKeyspace::across_shards(self, options);
+            let outputs = stage.run_batch(batch, options, |_| ScriptKeyScope::Everywhere, run);
+            let mut shards = stage.into_shards();
+            if outputs == [NEEDS_FULL_RUN.into()] {
+                shards.interrupt(Interruption::NeedsFullRun);
+            }
+            return (shards, outputs);
+        }
+        let savepoint = self.savepoint();
+        let outputs = self.run_calls(batch, options).unwrap_or_else(|why| {
+            self.roll_back_to(savepoint);
+            vec![why.into()]
+        });
+        (self, outputs)
+    }
+
+    /// Runs a batch without scripts. An error is its only reply, and undoes it.
+    fn run_calls(&mut self, batch: &WriteRequest, options: &BatchExecutionContext) -> Result<Vec<RedisReply>, Failure> {
+        let calls: Vec<_> = batch.calls().collect();
+        let (mut context, mut outputs) = (CommandLimitsAndSeed::from_batch(options), Vec::with_capacity(calls.len()));
+        while let rest @ [next, ..] = &calls[outputs.len()..] {
+            // Only a transaction can take back the calls after one whose reply is too large.
+            let candidates = rest.iter().take_while(|_| options.is_transaction);
+            let side_by_side: Vec<_> =
+                candidates.map_while(|call| Some((call.only_shard(|key| self.owner_of(key))?, *call))).collect();
+            let replies = match side_by_side[..] {
+                [] => vec![Some(self.run_call(next, context))],
+                _ => self.run_side_by_side(&side_by_side, context)?,
+            };
+            for reply in replies {
+                let mut reply = reply.unwrap_or_else(|| limit::REPLIES_TOO_LARGE.into());
+                if options.is_transaction {
+                    reply = check_reply_size(reply, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
+                    limit::abort_error_for(&reply).map_or(Ok(()), Err)?;
+                }
+                context = context.for_next_call(context.reply_bytes_max.saturating_sub(reply.approx_bytes()));
+                outputs.push(reply);
+            }
+        }
+        Ok(outputs)
+    }
+}

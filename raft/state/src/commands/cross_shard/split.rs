@@ -1,0 +1,112 @@
+//! Calls that work key by key, such as `MGET`, `DEL` and `BLPOP`: each shard gets the same call with its own keys.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use steadfast_codec::types::ShardId;
+
+use crate::commands::stream::read::XreadArgPositions;
+use crate::commands::{CommandSpec, KeySpec};
+use crate::entry::call::{RedisCall, RedisReply};
+
+/// How the replies of a call's parts make up its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplyMerge {
+    /// They list values. For each of these, in the order of the parts, this has its position in the reply.
+    Values(Vec<usize>),
+    /// Counts are added and lists joined. Others are all the same.
+    Sum,
+    /// They are 1, or else the call has no effect and replies 0.
+    AllOrNothing,
+    /// They list streams, or are nil.
+    Streams,
+    /// The first that is not nil is the reply. The parts after it must not run.
+    FirstFound,
+}
+
+impl RedisCall {
+    /// Returns the shard of all its keys, if it has keys and they share one.
+    pub fn only_shard(&self, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<ShardId> {
+        let mut shards = self.keys().map(owner_of);
+        let first = shards.next()?;
+        (shards.all(|shard| shard == first) && !self.has_patterns_across_slots()).then_some(first)
+    }
+
+    /// Returns the parts of a valid call, if it can be split.
+    pub fn split(&self, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<(Vec<(ShardId, Self)>, ReplyMerge)> {
+        let (operation, args) = (CommandSpec::by_number(self.operation)?, &self.args[..]);
+        let part = |key: &Bytes, args: &[&[Bytes]]| (owner_of(key), Self { args: args.concat(), ..*self });
+        if operation.keys.after_streams {
+            let keys = XreadArgPositions::locate(args).keys;
+            let id = |at: usize| &args[at + keys.len()..][..1];
+            let parts = keys.clone().map(|at| part(&args[at], &[&args[..keys.start], &args[at..=at], id(at)]));
+            return Some((parts.collect(), ReplyMerge::Streams));
+        }
+        let KeySpec { numkeys_at, step, .. } = operation.keys;
+        let (first, step) = (usize::from(numkeys_at), usize::from(step.max(1)));
+        let (items, options) = args.get(first..)?.split_at_checked(step * self.keys().count())?;
+        let with_items = |items: &[Bytes]| {
+            let count = [(items.len() / step).to_string().into()];
+            part(&items[0], &[&args[..first.saturating_sub(1)], &count[..first.min(1)], items, options])
+        };
+        let merge = match operation.name {
+            "BLPOP" | "BRPOP" | "BLMPOP" | "LMPOP" | "BZPOPMIN" | "BZPOPMAX" | "BZMPOP" | "ZMPOP" => {
+                return Some((items.chunks(1).map(with_items).collect(), ReplyMerge::FirstFound));
+            }
+            "MGET" => None,
+            "DEL" | "UNLINK" | "EXISTS" | "TOUCH" | "MSET" => Some(ReplyMerge::Sum),
+            "MSETNX" | "MSETEX" => Some(ReplyMerge::AllOrNothing),
+            _ => return None,
+        };
+        let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+        for (position, item) in items.chunks(step).enumerate() {
+            let (positions, items) = by_shard.entry(owner_of(&item[0])).or_default();
+            positions.push(position);
+            items.extend_from_slice(item);
+        }
+        let parts = by_shard.values().map(|(_, items)| with_items(items)).collect();
+        Some((parts, merge.unwrap_or_else(|| ReplyMerge::Values(by_shard.into_values().flat_map(|it| it.0).collect()))))
+    }
+}
+
+impl ReplyMerge {
+    /// Whether a part's reply is that of the whole call.
+    pub(super) fn ends_at(&self, reply: &RedisReply) -> bool {
+        match self {
+            _ if reply.failure().is_some() => true,
+            Self::AllOrNothing => *reply == RedisReply::Integer(0),
+            Self::FirstFound => *reply != RedisReply::Nil,
+            Self::Values(_) | Self::Sum | Self::Streams => false,
+        }
+    }
+
+    pub fn merge(&self, replies: impl IntoIterator<Item = RedisReply>) -> RedisReply {
+        let mut merged = RedisReply::Nil;
+        for reply in replies {
+            merged = match (merged, reply) {
+                (_, reply) if self.ends_at(&reply) => return reply,
+                (RedisReply::Nil, reply) => reply,
+                (RedisReply::Integer(sum), RedisReply::Integer(count)) if *self == Self::Sum => {
+                    RedisReply::Integer(sum + count)
+                }
+                (RedisReply::List(mut all), RedisReply::List(more)) => {
+                    all.extend(more);
+                    RedisReply::List(all)
+                }
+                (RedisReply::Named(mut all), RedisReply::Named(more)) => {
+                    all.extend(more);
+                    RedisReply::Named(all)
+                }
+                (merged, _) => merged,
+            };
+        }
+        match (self, merged) {
+            (Self::Values(positions), RedisReply::List(values)) => {
+                let mut ordered = vec![RedisReply::Nil; positions.len()];
+                positions.iter().zip(values).for_each(|(at, value)| ordered[*at] = value);
+                RedisReply::List(ordered)
+            }
+            (_, merged) => merged,
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! A copy of one shard, on which requests across shards run before they are logged. If the coordinator has no replica
+//! of the shard, the copy stays at its leader, and the messages below travel.
+
+use bytes::Bytes;
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, layout, limits};
+
+use crate::commands::{CommandSpec, request};
+use crate::context::CommandLimitsAndSeed;
+use crate::entry::LogCommand;
+use crate::entry::call::RedisReply;
+use crate::entry::codec::AnyWriteResult;
+use crate::entry::namespace::NamespaceViolation;
+use crate::entry::reply::WriteResult;
+use crate::entry::request::{KeyCommand, WriteRequest};
+use crate::failure::Failure;
+use crate::keyspace::undo::UndoLog;
+use crate::keyspace::{AppliedKeyChanges, Keyspace};
+use crate::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
+
+#[derive(Debug)]
+pub struct ShardStage {
+    keyspace: Keyspace,
+    /// What undoes the writes after each savepoint, oldest first.
+    undo: Vec<(u32, UndoLog)>,
+}
+
+/// What a stage runs. Those that change something make up the shard's part, and run again when it is committed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StagedWrite {
+    /// A transaction, or a batch of at most one call.
+    Request(WriteRequest),
+    /// What a call has made of a key, from keys of other shards.
+    Store {
+        key: Key,
+        /// `None`: it is deleted.
+        value: Option<ExpiringValue>,
+        /// The call's operation, which names the event.
+        operation: u16,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ExpiringValue {
+    pub(super) content: KeyContent,
+    pub(super) deadline: Option<LogTime>,
+}
+
+#[derive(Debug)]
+pub(super) enum StageRequest {
+    /// Runs writes in order, until their replies exceed `reply_bytes_max` together.
+    Run {
+        savepoint: u32,
+        reply_bytes_max: u64,
+        writes: Vec<StagedWrite>,
+    },
+    /// Undoes the writes of this savepoint and of later ones.
+    RollBack {
+        savepoint: u32,
+    },
+    /// Copies values, if they count at most `bytes_max` together.
+    Fetch {
+        bytes_max: u64,
+        keys: Vec<Key>,
+    },
+    List(KeyRange),
+    Totals,
+}
+
+#[derive(Debug)]
+pub(super) enum StageReply {
+    Ran(Vec<StagedOutcome>),
+    RolledBack,
+    Fetched(Vec<Option<ExpiringValue>>),
+    TooLarge,
+    Listed(KeyPage),
+    Totals(ShardTotals),
+}
+
+#[derive(Debug)]
+pub(super) enum StagedOutcome {
+    Ran {
+        result: WriteResult,
+        /// `None`: it changed nothing.
+        effect: Option<WriteEffect>,
+    },
+    /// A call has failed. Within a result, the failure would lose its kind on the way.
+    Failed(Failure),
+    OverLimit(NamespaceViolation),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteEffect {
+    /// The shard's revision after the write.
+    pub(super) revision: Revision,
+    /// By how much its accounted bytes grew.
+    pub(super) growth_bytes: i64,
+    /// The accounted size of the largest key that grew; 0 if none did.
+    pub(super) grown_key_bytes: u64,
+    pub(super) steps: u64,
+}
+
+/// The keys with a prefix, from one on.
+#[derive(Debug)]
+pub(crate) struct KeyRange {
+    /// The prefix, with its database.
+    prefix: (u8, Bytes),
+    from: Bytes,
+    count_max: u32,
+}
+
+#[derive(Debug)]
+pub(crate) struct KeyPage {
+    /// Ascending. One without a type has expired.
+    pub(crate) keys: Vec<(Bytes, Option<ValueType>)>,
+    pub(crate) next: Option<Bytes>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ShardTotals {
+    /// For each database, its keys and those of them that expire.
+    pub(crate) dbs: Vec<(u64, u64)>,
+    pub(crate) bytes: u64,
+}
+
+impl ShardStage {
+    pub(crate) fn new(mut keyspace: Keyspace, time: LogTime, release: ReleaseVersion) -> Self {
+        keyspace.upgrade_release(release);
+        keyspace.advance_time_and_expire_keys(time, 0, &mut AppliedKeyChanges::default());
+        Self { keyspace, undo: Vec::new() }
+    }
+
+    /// Answers a coordinator on another node.
+    pub fn handle_encoded(&mut self, request: Bytes) -> Result<Bytes, DecodeError> {
+        Ok(self.handle(&StageRequest::from_bytes(request)?).to_bytes())
+    }
+
+    pub(super) fn handle(&mut self, request: &StageRequest) -> StageReply {
+        match request {
+            StageRequest::Run { savepoint, reply_bytes_max, writes } => {
+                let (mut outcomes, mut bytes) = (Vec::with_capacity(writes.len()), 0);
+                for write in writes {
+                    let outcome = self.run(*savepoint, write);
+                    if let StagedOutcome::Ran { result, .. } = &outcome {
+                        bytes += result.call_replies().map(RedisReply::approx_bytes).sum::<usize>() as u64;
+                    }
+                    outcomes.push(outcome);
+                    if *reply_bytes_max < bytes {
+                        break;
+                    }
+                }
+                StageReply::Ran(outcomes)
+            }
+            StageRequest::RollBack { savepoint } => {
+                while let Some((_, undo)) = self.undo.pop_if(|(its, _)| *savepoint <= *its) {
+                    self.keyspace.roll_back(undo, &mut AppliedKeyChanges::default());
+                }
+                StageReply::RolledBack
+            }
+            StageRequest::Fetch { bytes_max, keys } if *bytes_max < keys.iter().map(|it| self.size_of(it)).sum() => {
+                StageReply::TooLarge
+            }
+            StageRequest::Fetch { keys, .. } => {
+                StageReply::Fetched(keys.iter().map(|key| ExpiringValue::of(&self.keyspace, key)).collect())
+            }
+            StageRequest::List(range) => StageReply::Listed(range.list(&self.keyspace)),
+            StageRequest::Totals => StageReply::Totals(ShardTotals::of(&self.keyspace)),
+        }
+    }
+
+    fn run(&mut self, savepoint: u32, write: &StagedWrite) -> StagedOutcome {
+        let (keys, steps) = (write.written_keys(), write.estimate_steps(&self.keyspace));
+        if !keys.is_empty() || write.is_flush() {
+            if self.undo.last().is_none_or(|(last, _)| *last != savepoint) {
+                self.undo.push((savepoint, self.keyspace.begin_undo_log()));
+            }
+            let (_, undo) = self.undo.last_mut().expect("there is one now");
+            keys.iter().for_each(|key| undo.save(&self.keyspace, key));
+            if write.is_flush() {
+                undo.save_all(&self.keyspace);
+            }
+        }
+        let largest = |stage: &Self| keys.iter().map(|key| stage.size_of(key)).max().unwrap_or(0);
+        let (revision, bytes, largest_before) = (self.keyspace.revision(), self.keyspace.bytes(), largest(self));
+        let result = match write.apply(&mut self.keyspace, &mut AppliedKeyChanges::default()) {
+            Ok(result) => result,
+            Err(violation) => return StagedOutcome::OverLimit(violation),
+        };
+        if let Some(why) = result.call_replies().next().and_then(RedisReply::failure) {
+            return StagedOutcome::Failed(why.clone());
+        }
+        let effect = (revision < self.keyspace.revision()).then(|| WriteEffect {
+            revision: self.keyspace.revision(),
+            growth_bytes: self.keyspace.bytes().wrapping_sub(bytes).cast_signed(),
+            grown_key_bytes: Some(largest(self)).filter(|now| largest_before < *now).unwrap_or(0),
+            steps,
+        });
+        StagedOutcome::Ran { result, effect }
+    }
+
+    fn size_of(&self, key: &Key) -> u64 {
+        self.keyspace.key_and_value_size(key.db(), key.as_bytes())
+    }
+}
+
+impl StagedWrite {
+    pub(crate) fn apply(
+        &self,
+        keyspace: &mut Keyspace,
+        changes: &mut AppliedKeyChanges,
+    ) -> Result<WriteResult, NamespaceViolation> {
+        let (key, value, operation) = match self {
+            Self::Request(request) => return request::execute(request, keyspace, changes),
+            Self::Store { key, value, operation } => (key, value, *operation),
+        };
+        let checkpoint = keyspace.savepoint_for_limits(|| vec![key.clone()], changes);
+        let mut edit = keyspace.begin_write(changes, CommandLimitsAndSeed::with_default_limits(0));
+        edit.set_event_name(CommandSpec::by_number(operation).map_or("", |it| it.name));
+        match value {
+            Some(ExpiringValue { content, deadline }) => edit.put_content(key, content.clone(), *deadline),
+            None => drop(edit.remove(key)),
+        }
+        keyspace.roll_back_if_over_limits(checkpoint, changes).map(|()| WriteResult::executed([]))
+    }
+
+    fn written_keys(&self) -> Vec<Key> {
+        match self {
+            Self::Request(request) => {
+                request.commands.iter().filter(|it| it.is_write()).flat_map(KeyCommand::stored_keys).collect()
+            }
+            Self::Store { key, .. } => vec![key.clone()],
+        }
+    }
+
+    fn is_flush(&self) -> bool {
+        matches!(self, Self::Request(request) if request.calls().any(|it| it.is_write() && it.slot().is_none()))
+    }
+
+    fn estimate_steps(&self, keyspace: &Keyspace) -> u64 {
+        match self {
+            Self::Request(request) => {
+                request.commands.len() as u64 + request.calls().map(|it| it.estimated_work_steps(keyspace)).sum::<u64>()
+            }
+            Self::Store { value: Some(ExpiringValue { content: KeyContent::Collection(it), .. }), .. } => {
+                it.len() as u64
+            }
+            Self::Store { .. } => 1,
+        }
+    }
+}
+
+impl ExpiringValue {
+    pub(super) fn of(keyspace: &Keyspace, key: &Key) -> Option<Self> {
+        let stored = keyspace.get(key)?;
+        Some(Self { content: stored.content().without_expired(keyspace.now()), deadline: stored.deadline() })
+    }
+
+    pub(super) fn accounted_bytes(&self) -> u64 {
+        match &self.content {
+            KeyContent::Value(value) => value.as_bytes().len() as u64,
+            KeyContent::Collection(collection) => collection.accounted_bytes(),
+        }
+    }
+}
+
+impl KeyRange {
+    /// A page has one key more than `wanted`, which is where a scan resumes, if that is not too many.
+    pub(crate) fn new(db: Database, prefix: &[u8], from: Bytes, wanted: usize) -> Self {
+        let count_max = u32::try_from(wanted.min(limits::PAGE_KEYS_MAX) + 1).expect("a page is short");
+        Self { prefix: (db.number(), Bytes::copy_from_slice(prefix)), from, count_max }
+    }
+
+    pub(crate) fn list(&self, keyspace: &Keyspace) -> KeyPage {
+        let mut stored =
+            keyspace.iter_prefix(Database::new(self.prefix.0).unwrap_or_default(), &self.prefix.1, &self.from);
+        let keys = stored.by_ref().take(self.count_max as usize);
+        let keys = keys.map(|it| (Bytes::copy_from_slice(it.key()), it.exists_at(keyspace.now()).then(|| it.kind())));
+        KeyPage { keys: keys.collect(), next: stored.next().map(|it| Bytes::copy_from_slice(it.key())) }
+    }
+}
+
+impl ShardTotals {
+    pub(crate) fn of(keyspace: &Keyspace) -> Self {
+        let dbs = Database::all().map(|db| keyspace.db_totals(db));
+        Self { dbs: dbs.map(|it| (it.keys as u64, it.expiring_keys as u64)).collect(), bytes: keyspace.bytes() }
+    }
+}
+
+// Logs hold these two.
+layout!(enum StagedWrite, "staged write" { 1 => Request(request: RequestCodec), 2 => Store { key, value, operation } });
+layout!(struct ExpiringValue { deadline, content: ContentCodec });
+
+layout!(enum StageRequest, "request to a stage" {
+    1 => Run { savepoint, reply_bytes_max, writes: LIST32 },
+    2 => RollBack { savepoint },
+    3 => Fetch { bytes_max, keys: LIST32 },
+    4 => List(range),
+    5 => Totals,
+});
+layout!(enum StageReply, "reply of a stage" {
+    1 => Ran(outcomes: LIST32),
+    2 => RolledBack,
+    3 => Fetched(values: LIST32),
+    4 => TooLarge,
+    5 => Listed(page),
+    6 => Totals(totals),
+});
+layout!(enum StagedOutcome, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });
+layout!(struct WriteEffect { revision, growth_bytes, grown_key_bytes, steps });
+layout!(struct KeyRange { prefix, from, count_max });
+layout!(struct KeyPage { keys, next });
+layout!(struct ShardTotals { dbs, bytes });
+
+struct RequestCodec;
+
+impl CustomFieldCodec<WriteRequest> for RequestCodec {
+    fn put(&self, request: &WriteRequest, out: &mut impl ByteSink) {
+        request.put(out);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
+        let LogCommand::Write(request) = input.read()? else {
+            return Err(DecodeError::OutOfBounds { what: "kind of command" });
+        };
+        Ok(request)
+    }
+}
+
+/// A type, then a string, or a count and items as in snapshots.
+struct ContentCodec;
+
+impl CustomFieldCodec<KeyContent> for ContentCodec {
+    fn put(&self, content: &KeyContent, out: &mut impl ByteSink) {
+        match content {
+            KeyContent::Value(value) => (ValueType::String, value).put(out),
+            KeyContent::Collection(collection) => {
+                collection.encoding().put(out);
+                collection.encode_into(out);
+            }
+        }
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<KeyContent, DecodeError> {
+        match input.read::<ValueTypeAndFieldTtlFlag>()? {
+            form if form.kind == ValueType::String => input.read().map(KeyContent::Value),
+            form => Collection::decode_from(form, input).map(KeyContent::Collection),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The steps of a two-phase commit, by which requests take effect on several shards at once (decision 37).
+//!
+//! ```text
+//!   each participant   Prepare | Append ... |          | Finish
+//!   shard 0                                 | Decide |
+//! ```
+//!
+//! Only if every replica runs 0.3 or later.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use steadfast_codec::layout;
+use steadfast_codec::types::{LeaderTerm, LogTime, ReleaseVersion, Revision, ShardId, Slot};
+
+/// Names a two-phase commit. Later ones have greater ids.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommitId {
+    /// The term of shard 0, whose leader coordinates it. It can be decided in no other.
+    pub term: LeaderTerm,
+    pub sequence: u64,
+}
+
+/// Each is idempotent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TwoPhaseStep {
+    /// Locks a part's slots and reserves its revisions. Refused unless the shard is as the part found it.
+    Prepare {
+        part: Box<PartHeader>,
+        /// The first bytes of its writes: for most parts, all.
+        writes: Bytes,
+    },
+    /// Adds the next bytes of the prepared part's writes.
+    Append { id: CommitId, offset: u32, writes: Bytes },
+    /// The commit point, in shard 0. It aborts every earlier commit that is undecided.
+    Decide {
+        id: CommitId,
+        /// The shards that must apply their parts. None: it is aborted.
+        participants: Vec<ShardId>,
+    },
+    /// Applies or drops the prepared part, and unlocks its slots.
+    Finish { id: CommitId, is_committed: bool },
+}
+
+/// One shard's part of a commit, without its writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartHeader {
+    pub id: CommitId,
+    /// The release by whose rules it ran.
+    pub release: ReleaseVersion,
+    /// The shard's time when it ran. Its writes are applied as of that time.
+    pub time: LogTime,
+    /// The shard's revision before its writes.
+    pub revision_before: Revision,
+    pub revision_after: Revision,
+    /// The slots that it read or wrote.
+    pub slots: SlotSet,
+    /// The length of its encoded writes.
+    pub write_bytes: u32,
+    /// The estimated work of applying them.
+    pub steps: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotSet {
+    has_all: bool,
+    listed: BTreeSet<Slot>,
+}
+
+impl SlotSet {
+    pub const ALL: Self = Self { has_all: true, listed: BTreeSet::new() };
+
+    pub fn insert_key(&mut self, name: &[u8]) {
+        if !self.has_all {
+            self.listed.insert(Slot::for_key_bytes(name));
+        }
+    }
+
+    pub fn contains_key(&self, name: &[u8]) -> bool {
+        self.has_all || self.listed.contains(&Slot::for_key_bytes(name))
+    }
+}
+
+layout!(struct CommitId { term, sequence });
+layout!(struct SlotSet { has_all, listed });
+layout!(struct PartHeader { id, release, time, revision_before, revision_after, slots, write_bytes, steps });
+layout!(enum TwoPhaseStep, "step of a commit" {
+    1 => Prepare { part, writes },
+    2 => Append { id, offset, writes },
+    3 => Decide { id, participants },
+    4 => Finish { id, is_committed },
+});

@@ -1,0 +1,42 @@
+//! The slots that a commit across shards has locked. No key in them is served, changed, removed at its deadline or
+//! evicted, so the commit's writes find them as they were when it ran.
+
+use std::sync::Arc;
+
+use steadfast_codec::types::Revision;
+
+use super::Keyspace;
+use crate::entry::two_phase::PartHeader;
+
+impl Keyspace {
+    /// Returns the part that holds the locks, if there is one.
+    pub(crate) fn prepared_part(&self) -> Option<&Arc<PartHeader>> {
+        self.prepared.as_ref()
+    }
+
+    pub(crate) fn is_locked(&self, name: &[u8]) -> bool {
+        self.prepared.as_ref().is_some_and(|part| part.slots.contains_key(name))
+    }
+
+    /// Locks a part's slots. Other writes skip its revisions, so it knows them before it is applied.
+    pub(crate) fn lock(&mut self, part: Arc<PartHeader>) {
+        self.upgrade_release(part.release);
+        self.applied = self.applied.max(part.revision_after);
+        self.prepared = Some(part);
+    }
+
+    pub(crate) fn unlock(&mut self) {
+        self.prepared = None;
+    }
+
+    /// Runs the writes of the prepared part at its time and with its revisions. They have passed the limits of
+    /// namespaces, and must not fail now. Returns the revision that they end with.
+    pub(crate) fn replay_prepared_part(&mut self, write: impl FnOnce(&mut Self)) -> Revision {
+        let part = self.prepared.as_ref().expect("a part is prepared");
+        let (now, applied) = (self.now, self.applied);
+        (self.now, self.applied, self.is_replaying) = (part.time, part.revision_before, true);
+        write(self);
+        (self.now, self.is_replaying) = (now, false);
+        std::mem::replace(&mut self.applied, applied)
+    }
+}

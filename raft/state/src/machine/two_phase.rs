@@ -1,0 +1,172 @@
+//! What a shard records of [two-phase commits](crate::entry::two_phase): a participant its prepared part, and shard 0
+//! the decisions.
+//!
+//! # Invariants
+//!
+//! 1. A shard has at most one prepared part, and prepares no id twice.
+//! 2. A prepared part changes no key, and ends only by a `Finish`.
+//! 3. Applying it cannot fail, and has the results that its coordinator saw.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use steadfast_codec::types::{LeaderTerm, ShardId};
+use steadfast_codec::{ByteSource, layout};
+
+use super::ShardStateMachine;
+use crate::commands::cross_shard::stage::StagedWrite;
+use crate::entry::LogCommand;
+use crate::entry::meta::MetaCommand;
+use crate::entry::request::{UploadStep, WriteRequest};
+use crate::entry::two_phase::{CommitId, PartHeader, TwoPhaseStep};
+use crate::keyspace::AppliedKeyChanges;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct TwoPhaseState {
+    /// The greatest id that was prepared here or, in shard 0, decided.
+    last_id: CommitId,
+    /// In shard 0: the last commit of each participant. Its earlier ones are finished, or it had not prepared this one.
+    committed: Arc<BTreeMap<ShardId, CommitId>>,
+    /// The encoded writes of the prepared part, as they were logged.
+    pub(super) writes: Arc<Vec<Bytes>>,
+}
+
+/// What a snapshot's header holds of it.
+#[derive(Debug)]
+pub(super) struct TwoPhaseSnapshot {
+    last_id: CommitId,
+    committed: Arc<BTreeMap<ShardId, CommitId>>,
+    prepared: Option<Arc<PartHeader>>,
+}
+
+layout!(struct TwoPhaseSnapshot { last_id, committed, prepared });
+
+impl TwoPhaseState {
+    pub(super) fn is_unused(&self) -> bool {
+        self.last_id == CommitId::default()
+    }
+
+    fn received_bytes(&self) -> usize {
+        self.writes.iter().map(Bytes::len).sum()
+    }
+
+    /// A slice would pin the buffer that its entry came in.
+    pub(super) fn append(&mut self, writes: &[u8]) {
+        Arc::make_mut(&mut self.writes).push(Bytes::copy_from_slice(writes));
+    }
+}
+
+impl ShardStateMachine {
+    pub fn prepared_part(&self) -> Option<&PartHeader> {
+        self.keyspace.prepared_part().map(Arc::as_ref)
+    }
+
+    /// Returns whether `shard` must apply the part that it has prepared. This is a state of shard 0, whose last entry
+    /// is of `term`. `None`: it is not decided yet.
+    pub fn decision_for(&self, shard: ShardId, id: CommitId, term: LeaderTerm) -> Option<bool> {
+        let is_committed = self.two_phase.committed.get(&shard) == Some(&id);
+        (is_committed || id <= self.two_phase.last_id || id.term < term).then_some(is_committed)
+    }
+
+    /// Applies the prepared part of this copy of `shard`, if `meta` has committed it. For a cluster that has stopped.
+    pub fn apply_part_if_committed(&mut self, shard: ShardId, meta: &Self) {
+        if self.prepared_part().is_some_and(|part| meta.two_phase.committed.get(&shard) == Some(&part.id)) {
+            self.finish_prepared_part(true, &mut AppliedKeyChanges::default());
+        }
+    }
+
+    /// Whether a command must wait until the prepared part is finished.
+    pub fn is_blocked(&self, command: &LogCommand) -> bool {
+        match command {
+            LogCommand::Write(request) => self.is_write_blocked(request),
+            // The part's writes depend on both.
+            LogCommand::OwnSlots { .. } | LogCommand::Meta(MetaCommand::Namespaces(_)) => {
+                self.prepared_part().is_some()
+            }
+            LogCommand::Meta(_) | LogCommand::TwoPhase(_) => false,
+        }
+    }
+
+    pub(super) fn is_write_blocked(&self, request: &WriteRequest) -> bool {
+        let Some(part) = self.prepared_part() else { return false };
+        match request.upload.as_deref() {
+            Some((upload, UploadStep::Commit { .. })) => {
+                self.uploads.request(upload.id).is_some_and(|staged| self.is_write_blocked(&staged))
+            }
+            Some((_, UploadStep::Piece(_) | UploadStep::Discard)) => false,
+            None => {
+                request.keys().any(|key| part.slots.contains_key(key))
+                    || request.calls().any(|call| call.slot().is_none())
+            }
+        }
+    }
+
+    /// Returns whether the shard has taken the step, now or before.
+    pub(super) fn apply_two_phase_step(&mut self, step: &TwoPhaseStep, changes: &mut AppliedKeyChanges) -> bool {
+        let prepared = self.prepared_part().map(|part| part.id);
+        match step {
+            TwoPhaseStep::Prepare { part, writes } => {
+                let is_valid =
+                    prepared.is_none() && self.two_phase.last_id < part.id && self.revision() == part.revision_before;
+                if is_valid {
+                    self.two_phase.last_id = part.id;
+                    self.two_phase.append(writes);
+                    self.keyspace.lock(Arc::new(PartHeader::clone(part)));
+                }
+                is_valid
+            }
+            TwoPhaseStep::Append { id, offset, writes } => {
+                let (offset, received) = (*offset as usize, self.two_phase.received_bytes());
+                if prepared == Some(*id) && offset == received {
+                    self.two_phase.append(writes);
+                }
+                prepared == Some(*id) && offset <= received
+            }
+            TwoPhaseStep::Decide { id, participants } => {
+                let is_new = self.two_phase.last_id < *id;
+                if is_new {
+                    self.two_phase.last_id = *id;
+                    Arc::make_mut(&mut self.two_phase.committed).extend(participants.iter().map(|it| (*it, *id)));
+                }
+                is_new
+            }
+            TwoPhaseStep::Finish { id, is_committed } => {
+                if prepared == Some(*id) {
+                    self.finish_prepared_part(*is_committed, changes);
+                }
+                true
+            }
+        }
+    }
+
+    /// # Panics
+    ///
+    /// If the writes do not repeat what the coordinator saw: other shards apply theirs, so it cannot be skipped.
+    fn finish_prepared_part(&mut self, is_committed: bool, changes: &mut AppliedKeyChanges) {
+        let pieces = std::mem::take(&mut self.two_phase.writes);
+        if is_committed {
+            let mut writes = if let [only] = &pieces[..] { only.clone() } else { pieces.concat().into() };
+            let revision = self.keyspace.replay_prepared_part(|keyspace| {
+                while !writes.is_empty() {
+                    let write: StagedWrite = writes.read().expect("a committed part is whole");
+                    write.apply(keyspace, changes).expect("no limit applies to a replay");
+                }
+            });
+            assert_eq!(self.prepared_part().map(|it| it.revision_after), Some(revision), "a part ran on another state");
+        }
+        self.keyspace.unlock();
+    }
+
+    pub(super) fn two_phase_snapshot(&self) -> TwoPhaseSnapshot {
+        let TwoPhaseState { last_id, committed, writes: _ } = self.two_phase.clone();
+        TwoPhaseSnapshot { last_id, committed, prepared: self.keyspace.prepared_part().cloned() }
+    }
+
+    pub(super) fn restore_two_phase(&mut self, TwoPhaseSnapshot { last_id, committed, prepared }: TwoPhaseSnapshot) {
+        self.two_phase = TwoPhaseState { last_id, committed, writes: Arc::default() };
+        if let Some(part) = prepared {
+            self.keyspace.lock(part);
+        }
+    }
+}
