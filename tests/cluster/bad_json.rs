@@ -61,9 +61,9 @@ fn malformed_cases() -> Vec<BadJsonCase> {
 
 /// Requests that the stored values make invalid.
 fn state_dependent_cases() -> Vec<BadJsonCase> {
-    let across = json!({"then": [{"get": {"key": "foo"}}, {"put": {"key": "bar", "value": "v"}}]});
+    let across = json!({"then": [{"put": {"key": "foo", "value": "v"}}, {"incr": {"key": "name"}}]});
     vec![
-        bad_json_case("/v1/txn", &across, 422, "cross-slot"),
+        bad_json_case("/v1/txn", &across, 409, "not-a-number"),
         bad_json_case("/v1/incr/name", &json!({}), 409, "not-a-number"),
         bad_json_case("/v1/incr/top", &json!({"by": 1}), 409, "overflow"),
         bad_json_case("/v1/incr/bottom", &json!({"by": "-1"}), 409, "overflow"),
@@ -91,9 +91,6 @@ fn bad_json_is_refused_at_every_node_and_changes_nothing() {
             let response = cluster.client(node).send("POST", target, &[JSON], body.as_bytes());
             let response = response.expect("an answer");
             assert_problem(&response, status, code);
-            if code == "cross-slot" {
-                assert!(response.text().contains("slot 5061: bar; slot 12182: foo"));
-            }
         }
     }
     for (node, target) in [(0, FOREIGN_CURSOR), (1, "/v1/kv?cursor=x"), (2, "/v1/kv?cursor="), (0, "/v1/kv?cursor=AA")]

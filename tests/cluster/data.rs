@@ -100,10 +100,7 @@ fn transactions_are_atomic() {
     assert!(response.text().contains("then[1]"), "{}", response.text());
     assert_eq!(cluster.get(2, "%7Ba%7Dx").as_deref(), Some(&b"3"[..]));
 
-    let across = json!([{"get": {"key": "foo"}}, {"get": {"key": "bar"}}]);
-    let response = txn(1, json!({ "then": across }));
-    assert_eq!((response.status, &*response.problem_code()), (422, "cross-slot"), "{}", response.text());
-    assert!(response.text().contains("slot 5061: bar; slot 12182: foo"), "{}", response.text());
+    assert_transactions_cross_shards(&cluster);
     let untyped = cluster.client(0).send("POST", "/v1/txn", &[], b"{}").expect("an answer");
     assert_eq!((untyped.status, &*untyped.problem_code()), (415, "not-json"));
 
@@ -436,4 +433,24 @@ fn check_writes_on_full_node(cluster: &ProcessCluster) {
     let shrinks = json!({"then": [{"put": {"key": "{a}big", "value": "small"}}]});
     assert_eq!(post_json(cluster, 2, "/v1/txn", &shrinks).status, 200);
     assert_eq!(send("PUT", "/v1/kv/some-more", b"").status, 201, "there is room again");
+}
+
+fn assert_transactions_cross_shards(cluster: &ProcessCluster) {
+    let transfer = json!({
+        "if": [{"key": "{a}x", "value": "3"}],
+        "then": [{"incr": {"key": "bar", "by": 1}}, {"incr": {"key": "foo", "by": -1, "initial": 1, "min": 0}}],
+    });
+    let send = |node, headers: &[_]| {
+        cluster.client(node).send("POST", "/v1/txn", headers, transfer.to_string().as_bytes()).expect("an answer")
+    };
+    let moved = send(1, &[JSON]).json();
+    assert_eq!((&moved["succeeded"], moved.get("revision")), (&json!(true), None), "{moved}");
+    let stored = cluster.client(2).send("GET", "/v1/kv/foo", &[], b"").expect("an answer");
+    assert_eq!(moved["results"][1]["incr"]["revision"].as_str(), stored.header("steadfast-revision"), "{moved}");
+    assert_eq!(send(2, &[JSON]).problem_code(), "past-bound");
+    assert_eq!(cluster.get(0, "bar").as_deref(), Some(&b"1"[..]), "the first step is undone");
+
+    let routed = send(0, &[JSON, ("Steadfast-Route", "redirect")]);
+    assert_eq!((routed.status, &*routed.problem_code()), (422, "cross-slot"), "{}", routed.text());
+    assert!(routed.text().contains("slot 5061: bar; slot 12182: foo"), "{}", routed.text());
 }

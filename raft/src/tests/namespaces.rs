@@ -70,6 +70,25 @@ fn quotas_hold_at_every_node_and_for_scripts() {
 }
 
 #[test]
+fn a_quota_on_one_shard_undoes_a_write_on_both() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_policy(&hosts, EvictionPolicy::NoEviction).await;
+        set_namespace(&hosts[0], test_namespace("a", Some(1_000), EvictionPolicy::NoEviction)).await;
+        let node = &hosts[1].node;
+        for (bytes, fits) in [(600, false), (100, true)] {
+            let args = vec!["b".into(), "v".into(), "a".into(), vec![7; bytes].into()];
+            let mut calls = vec![node.parse_call(Database::ZERO, b"MSET", args).unwrap()];
+            let reply = node.run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await;
+            assert_eq!(format!("{reply:?}").contains("the namespace a would exceed"), !fits, "{reply:?}");
+            for key in ["a", "b"] {
+                assert_eq!(get_value(&hosts[2], key).await.is_some(), fits);
+            }
+        }
+        assert!(node.render_metrics().contains("steadfast_cross_shard_request_seconds_count 2\n"));
+    });
+}
+
+#[test]
 fn shards_catch_up_with_an_interrupted_namespace_change() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_policy(&hosts, EvictionPolicy::NoEviction).await;

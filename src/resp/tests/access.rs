@@ -98,8 +98,11 @@ fn every_redis_command_enforces_its_declared_permissions() {
 
 #[test]
 fn scans_scripts_and_transactions_reveal_no_forbidden_key() {
-    // With one shard a script can reach any key, named or not.
-    with_auth_port(1, async |port| {
+    [1, 6].into_iter().for_each(assert_no_forbidden_key_is_revealed);
+}
+
+fn assert_no_forbidden_key_is_revealed(shards: u32) {
+    with_auth_port(shards, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
         admin.run_inline("MSET a secret app:1 x app:2 y other:secret secret z:1 z\r\nRPUSH app:l secret").await;
         assert_eq!(admin.run_inline("ACL SETUSER writer %R~z:* +@read").await, "+OK");
@@ -108,7 +111,7 @@ fn scans_scripts_and_transactions_reveal_no_forbidden_key() {
         for command in ["MULTI\r\nKEYS *\r\nEXEC", "EVAL \"return redis.call('SCAN', 0)\" 0"] {
             assert!(writer.run_inline(command).await.ends_with(" *4 $5 app:1 $5 app:2 $5 app:l $3 z:1"), "{command}");
         }
-        assert!(writer.run_inline("SCAN 0 COUNT 1").await.ends_with(" *1 $5 app:1"));
+        assert!(shards > 1 || writer.run_inline("SCAN 0 COUNT 1").await.ends_with(" *1 $5 app:1"));
         for command in [
             "MGET app:1 a",
             "SORT app:l BY nosort GET other:*",

@@ -223,29 +223,19 @@ fn pipelined_commands_on_one_key_run_in_order() {
 }
 
 #[test]
-fn multi_slot_commands_are_split_and_their_replies_merged() {
-    with_port(6, async |port| {
-        let mut client = RespTestClient::connect(&port);
-        let pipeline = "MSET a 1 b 2 c 3\r\nMGET a b none c\r\nEXISTS a b b none\r\nDEL a b none\r\nMGET a c";
-        let replies = "+OK *4 $1 1 $1 2 $-1 $1 3 :3 :2 *2 $-1 $1 3";
-        assert_eq!(client.run_inline(pipeline).await, replies);
-        let apart = client.run_inline("MSETNX a 1 b 2\r\nMULTI\r\nSET a 1\r\nSET b 1\r\nEXEC\r\nGET a").await;
-        let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot";
-        assert!(apart.starts_with(&format!("{crossslot} +OK +QUEUED +QUEUED {crossslot}: ")));
-        assert!(apart.ends_with(" $-1"), "{apart}");
-    });
-}
-
-#[test]
-fn multi_key_commands_are_atomic_with_one_shard() {
-    with_port(1, async |port| {
-        let mut client = RespTestClient::connect(&port);
-        assert_eq!(client.run_inline("MSETNX a 1 b 2\r\nMSETNX b 1 c 2\r\nRENAME a c").await, ":1 :0 +OK");
-        assert_eq!(
-            client.run_inline("WATCH a b\r\nMULTI\r\nINCR b\r\nGET c\r\nEXEC").await,
-            "+OK +OK +QUEUED +QUEUED *2 :3 $1 1"
-        );
-    });
+fn multi_key_commands_take_keys_of_any_shards() {
+    for shards in [1, 6] {
+        with_port(shards, async |port| {
+            let mut client = RespTestClient::connect(&port);
+            let pipeline = "MSET a 1 b 2 c 3\r\nMGET a b none c\r\nEXISTS a b b none\r\nDEL a b none\r\nMGET a c";
+            assert_eq!(client.run_inline(pipeline).await, "+OK *4 $1 1 $1 2 $-1 $1 3 :3 :2 *2 $-1 $1 3");
+            assert_eq!(client.run_inline("MSETNX a 1 b 2\r\nMSETNX b 1 d 2\r\nRENAME a c").await, ":1 :0 +OK");
+            assert_eq!(
+                client.run_inline("WATCH a b\r\nMULTI\r\nINCR b\r\nGET c\r\nEXEC").await,
+                "+OK +OK +QUEUED +QUEUED *2 :3 $1 1"
+            );
+        });
+    }
 }
 
 #[test]

@@ -196,13 +196,11 @@ fn a_blocking_pop_takes_only_from_keys_of_its_type() {
         // A key whose type has changed is not an item, and causes no error.
         assert_eq!(client.run_inline("SET q x\r\nRPUSH {q}2 a").await, "+OK :1");
         waits.expect_bytes(&array_reply(&["{q}2", "a"])).await;
-        let refused = client
-            .run_inline("BLPOP a\r\nBLPOP a x\r\nBLPOP a -1\r\nBLPOP a 1e30\r\nBLMPOP x 0 a LEFT\r\nBLPOP a b 0")
-            .await;
+        let refused =
+            client.run_inline("BLPOP a\r\nBLPOP a x\r\nBLPOP a -1\r\nBLPOP a 1e30\r\nBLMPOP x 0 a LEFT").await;
         let expected = "-ERR wrong number of arguments for 'blpop' command \
                         -ERR timeout is not a float or out of range -ERR timeout is negative \
-                        -ERR timeout is negative -ERR numkeys should be greater than 0 \
-                        -CROSSSLOT Keys in request don't hash to the same slot";
+                        -ERR timeout is negative -ERR numkeys should be greater than 0";
         assert_eq!(refused, expected);
     });
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::watch::tail::ChangeTail;
@@ -231,7 +231,9 @@ impl ActiveTracking {
                 call.keys().for_each(|key| table.begin_read(self.id, key));
             }
             if call.is_write() && !script.is_some_and(|script| script.is_read_only) {
-                self.written.insert(call.slot().and_then(&shard_of));
+                // A script may write keys that it does not name.
+                self.written.extend(call.as_script().map(|_| None));
+                self.written.extend(call.keys().map(|key| shard_of(Slot::for_key_bytes(key))));
             }
             if self.is_noloop && may_prove_change(call) {
                 call.keys().for_each(|key| table.begin_write(self.id, key));

@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
@@ -145,7 +147,11 @@ impl TrackingTable {
                 self.lock().disconnect_forbidden();
             }
         };
-        join(tail.run(invalidate), check_rights).await;
+        // Only a panic ends it. Clients drop their caches when they lose their connections.
+        drop(AssertUnwindSafe(join(tail.run(invalidate), check_rights)).catch_unwind().await);
+        let mut table = self.lock();
+        table.tail = None;
+        table.trackers.values().for_each(|tracker| tracker.client.abort());
     }
 }
 

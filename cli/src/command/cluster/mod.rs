@@ -41,7 +41,7 @@ pub enum ClusterSubcommand {
         #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
         nodes: Vec<String>,
         /// Number of data shards; cannot be changed later. Choose 1 if there are no more nodes than replicas, or if most
-        /// writes span keys without a common {tag}
+        /// writes are transactions or scripts on keys without a common {tag}, as in job queues
         #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
         shards: u32,
         /// Replicas per shard: odd, and at most the number of nodes unless there is only one
