@@ -35,8 +35,7 @@ fn a_script_is_sent_once_and_then_called_by_its_hash() {
         let answers = client
             .run_inline("SCRIPT FLUSH\r\nEVAL \"return redis.call('set', 'other', 1)\" 1 n\r\nEVAL \"return 7\" 0")
             .await;
-        assert!(answers.starts_with("+OK -ERR Script attempted to access a key in another slot"), "{answers}");
-        assert!(answers.ends_with(" :7"), "{answers}");
+        assert_eq!(answers, "+OK +OK :7");
     });
 }
 

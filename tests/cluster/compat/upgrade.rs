@@ -100,6 +100,9 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
         transfer_all_leaders_to(&cluster, leader);
         check_all_removals(&cluster, &cluster.nodes[asked]);
     }
+    let across_shards = |cluster: &ProcessCluster| CompatClient::open(&cluster.nodes[NEW]).try_redis("MSETNX a 1 b 2");
+    let refused = across_shards(&cluster).expect_err("old replicas could not apply it");
+    assert!(refused.starts_with("CROSSSLOT") && refused.ends_with("once all nodes run 0.3"), "{refused}");
     let mut writer = CompatDataWriter::default();
     for (round, leader) in [("old", OLD), ("new", NEW)] {
         transfer_all_leaders_to(&cluster, leader);
@@ -118,6 +121,7 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
     finish_upgrade(&mut cluster, |cluster| restart_as_build(cluster, 2, new));
     let found = contents::read_contents(&mut CompatClient::open(&cluster.nodes[OLD]), &writer.logins);
     contents::assert_same_contents(&expected, &found);
+    assert_eq!(across_shards(&cluster), Ok(json!(1)));
     check_all_removals(&cluster, &cluster.nodes[OLD]);
 }
 

@@ -51,7 +51,7 @@ fn each_database_behaves_as_if_it_were_alone() {
     let mut random = StdRng::seed_from_u64(crate::test_seed());
     let mut calls = random_calls(&mut random, "");
     // Revisions are counted per shard, and these show them.
-    let shows_revision = ["ITEMS", "MISSLEASE"].map(|name| call_for_key(name, "").operation);
+    let shows_revision = ["ITEMS", "KEYVERSION", "MISSLEASE"].map(|name| call_for_key(name, "").operation);
     calls.retain(|call| call.as_script().is_none() && !shows_revision.contains(&call.operation));
     calls.retain(|call| call.stored_keys().all(|key| key.db() == Database::ZERO));
     calls.retain(|call| !call.args.iter().any(|arg| arg == "DB"));

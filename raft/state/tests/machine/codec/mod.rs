@@ -407,7 +407,7 @@ fn log_entry_decoding_refuses_unknown_versions_and_tags() {
         assert_decode_error(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
     };
     refused("00", "command", 0);
-    refused("09", "command", 9);
+    refused("0a", "command", 10);
     refused("06 00000000 0001 05", "check", 5);
     refused("06 00000000 0000 0001 05", "step", 5);
     refused("04 ff", "meta command", 255);
