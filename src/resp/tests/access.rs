@@ -109,7 +109,8 @@ fn assert_no_forbidden_key_is_revealed(shards: u32) {
         let mut writer = RespTestClient::connect_and_log_in(&port, "writer").await;
         assert_eq!(writer.run_inline("KEYS *").await, "*4 $5 app:1 $5 app:2 $5 app:l $3 z:1");
         for command in ["MULTI\r\nKEYS *\r\nEXEC", "EVAL \"return redis.call('KEYS', '*')\" 0"] {
-            assert!(writer.run_inline(command).await.ends_with(" *4 $5 app:1 $5 app:2 $5 app:l $3 z:1"), "{command}");
+            let reply = writer.run_inline(command).await;
+            assert!(reply.ends_with("*4 $5 app:1 $5 app:2 $5 app:l $3 z:1"), "{command}: {reply}");
         }
         let scanned =
             writer.run_inline("EVAL \"local keys = redis.call('SCAN', 0)[2] table.sort(keys) return keys\" 0");
