@@ -24,7 +24,7 @@
 //! - A single client never waits: one command is expected, and it has arrived.
 //! - A round ends a quarter of an entry's latency after the last reply: clients that return do so at once, and
 //!   others are not worth waiting for.
-//! - No wait exceeds [`limits::ROUND_WAIT_MAX`], even while other shards keep replying. Both limits use a
+//! - No wait exceeds [`limits::ROUND_WAIT_MAX`] by default, even while other shards keep replying. Both limits use a
 //!   timer, which may be two milliseconds late. Polling a clock would be more exact, but would take CPU time
 //!   from the clients being waited for.
 //! - Any waiter can end the round, so a cancelled one blocks no other.
@@ -37,8 +37,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 /// The pacer shared by a node's shards. Cheap to clone; clones share state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct ProposalPacer {
+    wait_max: Duration,
     round: Arc<Mutex<ProposalPacerRound>>,
     /// Wakes waiters when the round is complete, is released, or gets a new deadline.
     changed: Arc<Notify>,
@@ -55,7 +56,17 @@ struct ProposalPacerRound {
     until: Option<Instant>,
 }
 
+impl Default for ProposalPacer {
+    fn default() -> Self {
+        Self::new(limits::ROUND_WAIT_MAX)
+    }
+}
+
 impl ProposalPacer {
+    pub(crate) fn new(wait_max: Duration) -> Self {
+        Self { wait_max, round: Arc::default(), changed: Arc::default() }
+    }
+
     pub(crate) fn record_queued(&self) {
         let mut round = self.lock_round();
         round.queued += 1;
@@ -80,7 +91,7 @@ impl ProposalPacer {
         if commands == 0 {
             return;
         }
-        let wait = limits::ROUND_WAIT_MAX.min(took / limits::ROUND_WAIT_DIVISOR);
+        let wait = self.wait_max.min(took / limits::ROUND_WAIT_DIVISOR);
         self.lock_round().expect_commands(commands, Instant::now() + wait);
         // A fast entry shortens the wait of existing waiters.
         self.changed.notify_waiters();
@@ -90,7 +101,7 @@ impl ProposalPacer {
     /// outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
         let number = self.lock_round().number;
-        let latest = Instant::now() + limits::ROUND_WAIT_MAX;
+        let latest = Instant::now() + self.wait_max;
         loop {
             let mut news = std::pin::pin!(self.changed.notified());
             news.as_mut().enable();

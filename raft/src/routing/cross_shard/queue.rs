@@ -20,7 +20,10 @@ use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::tags::TermTag;
 use crate::routing::request::ServeAttemptError;
 
-#[derive(Debug, Default)]
+/// Longest wait for the clients of the last batch. A commit costs several entries, so it pays to wait longer for it.
+const BATCH_WAIT_MAX: Duration = limits::ROUND_WAIT_MAX.saturating_mul(4);
+
+#[derive(Debug)]
 pub(crate) struct CoordinatorQueue {
     waiting: Mutex<VecDeque<QueuedRequest>>,
     arrived: Notify,
@@ -58,6 +61,19 @@ pub(super) enum CommitVerdict {
     Interrupted(Interruption),
     /// Its batch was aborted.
     Aborted(BatchNeeds),
+}
+
+impl Default for CoordinatorQueue {
+    fn default() -> Self {
+        Self {
+            waiting: Mutex::default(),
+            arrived: Notify::new(),
+            pacer: ProposalPacer::new(BATCH_WAIT_MAX),
+            unavailable: Mutex::default(),
+            trial: tokio::sync::Mutex::default(),
+            stats: CrossShardStats::default(),
+        }
+    }
 }
 
 impl CoordinatorQueue {

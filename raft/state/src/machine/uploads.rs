@@ -7,9 +7,10 @@
 //! 3. An upload whose sender is gone is dropped [`limits::UPLOAD_IDLE_MS_MAX`] after its last piece.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::LogTime;
 use steadfast_codec::{Decode, layout, limits};
 
@@ -24,8 +25,8 @@ pub(super) struct StagedUploads(Arc<BTreeMap<u64, StagedUpload>>);
 struct StagedUpload {
     total_bytes: u32,
     deadline: LogTime,
-    /// Joined into one once all are there.
-    pieces: Vec<Bytes>,
+    /// The pieces so far, in a buffer with room for all: joining them at the end would stall the shard.
+    received: Bytes,
     /// What they decode to. Its values are slices of them.
     request: Option<Arc<WriteRequest>>,
 }
@@ -41,12 +42,6 @@ pub(super) struct StagedPiece {
 
 layout!(struct StagedPiece { id, total_bytes, deadline, bytes });
 
-impl StagedUpload {
-    fn received_bytes(&self) -> usize {
-        self.pieces.iter().map(Bytes::len).sum()
-    }
-}
-
 impl StagedUploads {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -56,7 +51,7 @@ impl StagedUploads {
     pub(super) fn stage(&mut self, id: u64, piece: &UploadPiece, now: LogTime) -> bool {
         let UploadPiece { offset, total_bytes, staged_bytes_max, bytes } = piece;
         let deadline = LogTime(now.0.saturating_add(limits::UPLOAD_IDLE_MS_MAX));
-        let received = self.0.get(&id).map_or(0, StagedUpload::received_bytes);
+        let received = self.0.get(&id).map_or(0, |upload| upload.received.len());
         if (*offset as usize) < received {
             Arc::make_mut(&mut self.0).entry(id).and_modify(|upload| upload.deadline = deadline);
             return true;
@@ -66,22 +61,22 @@ impl StagedUploads {
         if !has_room || received < *offset as usize {
             return false;
         }
-        // A slice would pin the buffer that its entry came in.
-        self.append(StagedPiece { id, total_bytes: *total_bytes, deadline, bytes: Bytes::copy_from_slice(bytes) });
+        self.append(StagedPiece { id, total_bytes: *total_bytes, deadline, bytes: bytes.clone() });
         true
     }
 
-    /// Adds the next piece. The last one joins and decodes them, which leaves less to do for the commit.
+    /// Adds the next piece. The last one decodes them, which leaves less to do for the commit.
     pub(super) fn append(&mut self, StagedPiece { id, total_bytes, deadline, bytes }: StagedPiece) {
         let upload = Arc::make_mut(&mut self.0).entry(id).or_default();
         (upload.total_bytes, upload.deadline) = (total_bytes, deadline);
-        upload.pieces.push(bytes);
-        if upload.received_bytes() == total_bytes as usize {
-            if 1 < upload.pieces.len() {
-                upload.pieces = vec![upload.pieces.concat().into()];
-            }
+        // This copies only what a view shares.
+        let mut received = BytesMut::from(take(&mut upload.received));
+        received.reserve((total_bytes as usize).min(limits::LARGE_REQUEST_BYTES_MAX).saturating_sub(received.len()));
+        received.extend_from_slice(&bytes);
+        upload.received = received.freeze();
+        if upload.received.len() == total_bytes as usize {
             // What is no request cannot be committed, on any replica.
-            if let Ok(LogCommand::Write(request)) = LogCommand::from_bytes(upload.pieces[0].clone()) {
+            if let Ok(LogCommand::Write(request)) = LogCommand::from_bytes(upload.received.clone()) {
                 upload.request = Some(request.into());
             }
         }
@@ -106,11 +101,11 @@ impl StagedUploads {
         }
     }
 
-    /// Returns all pieces, in the order in which [`StagedUploads::append`] rebuilds the uploads.
+    /// Returns each upload as one piece, from which [`StagedUploads::append`] rebuilds it.
     pub(super) fn pieces(&self) -> Vec<StagedPiece> {
-        let all = self.0.iter().flat_map(|(&id, upload)| {
+        let all = self.0.iter().map(|(&id, upload)| {
             let StagedUpload { total_bytes, deadline, .. } = *upload;
-            upload.pieces.iter().map(move |bytes| StagedPiece { id, total_bytes, deadline, bytes: bytes.clone() })
+            StagedPiece { id, total_bytes, deadline, bytes: upload.received.clone() }
         });
         all.collect()
     }
