@@ -294,7 +294,8 @@ impl MultiState {
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.allows_cross_slot() {
             let refusal = CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI");
-            return Err(refusal.with_suffix(port.node.cross_slot_hint()));
+            let hint = port.cluster.map_or(port.node.cross_slot_hint(), |_| ", or to the port of --redis");
+            return Err(refusal.with_suffix(hint));
         }
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();

@@ -443,7 +443,9 @@ fn assert_transactions_cross_shards(cluster: &ProcessCluster) {
     let send = |node, headers: &[_]| {
         cluster.client(node).send("POST", "/v1/txn", headers, transfer.to_string().as_bytes()).expect("an answer")
     };
-    let moved = send(1, &[JSON]).json();
+    let moved = send(1, &[JSON]);
+    assert_eq!(moved.header("steadfast-map-epoch"), Some("1"));
+    let moved = moved.json();
     assert_eq!((&moved["succeeded"], moved.get("revision")), (&json!(true), None), "{moved}");
     let stored = cluster.client(2).send("GET", "/v1/kv/foo", &[], b"").expect("an answer");
     assert_eq!(moved["results"][1]["incr"]["revision"].as_str(), stored.header("steadfast-revision"), "{moved}");

@@ -89,10 +89,10 @@ Examples:
 
 The transaction is the JSON body of POST /v1/txn:
 
-  {\"if\":   [{\"key\": \"{a}from\", \"revision\": \"7\"}, {\"key\": \"{a}to\", \"exists\": true}],
-   \"then\": [{\"incr\": {\"key\": \"{a}from\", \"by\": -5, \"min\": 0}},
-            {\"incr\": {\"key\": \"{a}to\", \"by\": 5}}],
-   \"else\": [{\"get\": {\"key\": \"{a}from\"}}, {\"get\": {\"key\": \"{a}to\"}}]}
+  {\"if\":   [{\"key\": \"from\", \"revision\": \"7\"}, {\"key\": \"to\", \"exists\": true}],
+   \"then\": [{\"incr\": {\"key\": \"from\", \"by\": -5, \"min\": 0}},
+            {\"incr\": {\"key\": \"to\", \"by\": 5}}],
+   \"else\": [{\"get\": {\"key\": \"from\"}}, {\"get\": {\"key\": \"to\"}}]}
 
 Exits with 0 if the conditions held, 4 if they did not (`else` ran) or an increment failed (nothing
 was applied), and 7 if the outcome is unknown.";

@@ -105,6 +105,9 @@ impl KeyCommandOutput {
                 }
                 match done.answer.revision {
                     Some(revision) => writeln!(out, "now version \"{}\"", revision.0),
+                    None if done.answer.results.iter().any(has_written) => {
+                        writeln!(out, "applied across shards; `-o json` shows each key's version")
+                    }
                     None => writeln!(out, "nothing changed"),
                 }
             }
@@ -315,6 +318,14 @@ fn format_mget_item_value(item: &Item) -> String {
 
 fn describe_delete_result(result: &DeleteResult) -> &'static str {
     if result.existed { "deleted" } else { "was not there" }
+}
+
+fn has_written(result: &OpResult) -> bool {
+    match result {
+        OpResult::Get(_) => false,
+        OpResult::Delete(delete) => delete.existed,
+        OpResult::Put(_) | OpResult::Incr(_) => true,
+    }
 }
 
 fn format_op_result(result: &OpResult) -> String {

@@ -92,7 +92,7 @@ error_codes! {
     BadBounds = "bad-bounds", 400, "Invalid range",
         advice: "swap them",
         hint: "swap min and max";
-    /// unknown command, invalid arguments, or keys in different slots
+    /// unknown command, invalid arguments, or keys in different slots where `cross-slot` would apply
     BadCommand = "bad-command", 400, "The command cannot be carried out",
         advice: "`detail` has the Redis error";
     /// a condition is malformed, contradictory, or not valid for this request
@@ -206,8 +206,8 @@ error_codes! {
     /// a transaction's keys are in different slots, during an upgrade from 0.2 or with `Steadfast-Route`
     CrossSlot = "cross-slot", 422, "A transaction's keys must be in one slot",
         advice: "finish the upgrade, leave the header out, or give them the same `{tag}`",
-        hint: "give all keys the same hash tag, as in {cart7}items and {cart7}total: only the \
-            text in the first braces decides the slot";
+        hint: "leave out the header Steadfast-Route, finish the upgrade, or give all keys the same hash tag, \
+            as in {cart7}items and {cart7}total";
     /// the named node's disk is full
     DiskFull = "disk-full", 507 | 409, "A disk is full",
         advice: "free space; reads still work. For 409, choose another leader",

@@ -40,8 +40,8 @@ pub enum ClusterSubcommand {
         /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
         #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
         nodes: Vec<String>,
-        /// Number of data shards; cannot be changed later. Choose 1 if there are no more nodes than replicas, or if most
-        /// writes are transactions or scripts on keys without a common {tag}, as in job queues
+        /// Number of data shards; cannot be changed later. 1 is faster if most writes are transactions or scripts on
+        /// keys without a common {tag}, as in job queues, but all data must then fit on one node
         #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
         shards: u32,
         /// Replicas per shard: odd, and at most the number of nodes unless there is only one

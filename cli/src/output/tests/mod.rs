@@ -6,10 +6,12 @@ use crate::api::incr::IncrAnswer;
 use crate::api::list::{ListAnswer, ListItem};
 use crate::api::many::{Item, ItemOutcome, ManyAnswer};
 use crate::api::number::Exact;
-use crate::api::ops::{GetResult, OpResult};
+use crate::api::ops::{DeleteResult, GetResult, OpResult};
+use crate::api::txn::TxnAnswer;
 use crate::client::command::Commanded;
 use crate::client::incr::Counted;
 use crate::client::kv::{Facts, Found};
+use crate::client::txn::Transacted;
 
 mod cluster;
 mod membership;
@@ -177,4 +179,15 @@ fn incr_prints_the_value_and_json_adds_its_version() {
     let json: Value = serde_json::from_slice(&render_to_bytes(&output, OutputFormat::Json, PIPE)).expect("JSON");
     assert_eq!(json["value"], json!("-9223372036854775808"), "a string keeps its digits");
     assert_eq!((&json["revision"], &json["key"]), (&json!("7"), &json!("k")));
+}
+
+#[test]
+fn a_transaction_without_a_common_version_says_whether_it_wrote() {
+    for (existed, summary) in [(true, "applied across shards"), (false, "nothing changed")] {
+        let results = vec![OpResult::Delete(DeleteResult { existed })];
+        let answer = TxnAnswer { succeeded: true, revision: None, results };
+        let output = CliCommandResult::Transaction(Transacted { answer, facts: sample_metadata() });
+        let table = String::from_utf8(render_to_bytes(&output, OutputFormat::Table, PIPE)).unwrap();
+        assert!(table.contains(summary), "{table}");
+    }
 }

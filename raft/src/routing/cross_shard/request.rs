@@ -98,7 +98,11 @@ impl RequestRouter {
             match self.submit_to_coordinator(meta, (Arc::clone(&attempt), tag), needs, deadline).await? {
                 CommitVerdict::Done(result) => {
                     let now = meta.time().current_log_time().unwrap_or_default();
-                    let header = self.leader_header(meta, tag.term, Revision(0), now);
+                    let mut header = self.leader_header(meta, tag.term, Revision(0), now);
+                    // Shard 0 has no slots, and so no epoch of its own.
+                    let table = self.ctx.routing_table();
+                    let epochs = table.cluster_map().shards().values().map(|shard| shard.epoch);
+                    header.map_epoch = epochs.max().unwrap_or(header.map_epoch);
                     return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result));
                 }
                 CommitVerdict::Failed(error) => return Err(error),
