@@ -186,7 +186,8 @@ fn a_transaction_without_a_common_version_says_whether_it_wrote() {
     for (existed, summary) in [(true, "applied across shards"), (false, "nothing changed")] {
         let results = vec![OpResult::Delete(DeleteResult { existed })];
         let answer = TxnAnswer { succeeded: true, revision: None, results };
-        let output = CliCommandResult::Transaction(Transacted { answer, facts: sample_metadata() });
+        let output =
+            CliCommandResult::Keys(KeyCommandOutput::Transaction(Transacted { answer, facts: sample_metadata() }));
         let table = String::from_utf8(render_to_bytes(&output, OutputFormat::Table, PIPE)).unwrap();
         assert!(table.contains(summary), "{table}");
     }
