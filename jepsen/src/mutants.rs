@@ -32,7 +32,7 @@ use crate::workload::WorkloadKind;
 use FaultKind::{
     DamagedLog, Kill, OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
 };
-use WorkloadKind::{Bank, Counter, Register, Set};
+use WorkloadKind::{Bank, Counter, Register, Set, Txn};
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
@@ -125,6 +125,10 @@ const LEADER_ISOLATED: MutantFaults = MutantFaults::Scripted(5000, &[(500, 3500,
 /// those responses and the queued reads at once.
 const LEADER_PAUSED: MutantFaults = MutantFaults::Scripted(3000, &[(500, 1900, Pause, FaultTarget::Leader(1))]);
 const LEADER_KILLED: MutantFaults = MutantFaults::Scripted(4000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
+/// The leader of shard 0 dies in the middle of its commits.
+const COORDINATOR_KILLED: MutantFaults = MutantFaults::Scripted(2500, &[(500, 500, Kill, FaultTarget::Leader(0))]);
+/// It stands still for longer than its holds last, but mostly stays the leader.
+const COORDINATOR_STALLS: MutantFaults = MutantFaults::Scripted(700, &[(100, 350, Pause, FaultTarget::Leader(0))]);
 /// A leader is cut off while the others die and come back at once.
 const VOTERS_RESTART: MutantFaults = MutantFaults::Scripted(
     7000,
@@ -218,6 +222,12 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
         MutantFaults::Scripted(8000, &[(1000, 1000, OldDirectory, FaultTarget::Node(1))]),
     )
     .with_duration_s(14),
+    mutant_scenario("prepare-locks-nothing", "txn", Txn, COORDINATOR_KILLED),
+    mutant_scenario("reads-not-prepared", "txn", Txn, COORDINATOR_STALLS).with_duration_s(20),
+    mutant_scenario("commit-without-votes", "txn", Txn, COORDINATOR_STALLS),
+    mutant_scenario("prepared-gives-up", "txn", Txn, COORDINATOR_KILLED),
+    mutant_scenario("unconfirmed-release", "txn", Txn, COORDINATOR_STALLS).with_duration_s(20),
+    mutant_scenario("unverified-multi-read", "bank", Bank, COORDINATOR_KILLED),
 ];
 
 /// Mutants that clients do not see, why not, and the test that fails for them: under
@@ -280,6 +290,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_a_unit_test() {
-        assert_eq!(mutant_names().len(), 20);
+        assert_eq!(mutant_names().len(), 26);
     }
 }

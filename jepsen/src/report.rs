@@ -8,7 +8,7 @@ use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, rend
 
 use crate::checker::{CheckerResults, CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
-    BankAccount, FaultInterval, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
+    BankAccount, FaultInterval, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ListStep,
     OperationHistory, collect_fault_intervals,
 };
 
@@ -358,6 +358,7 @@ pub(crate) fn describe_operation(history: &OperationHistory, operation: &JepsenC
             format!("push {asked} to {key}: length {}", seen.unwrap_or("?".to_owned()))
         }
         JepsenOpFunction::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
+        JepsenOpFunction::Txn => format_steps(operation.steps_with_results()),
         JepsenOpFunction::Add => format!("add {asked}"),
         JepsenOpFunction::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
         JepsenOpFunction::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),
@@ -400,6 +401,10 @@ pub(crate) fn format_value(value: &HistoryValue) -> String {
         HistoryValue::Pair(old, new) => format!("{} -> {new}", one(old)),
         HistoryValue::Many(values) => format!("{} elements", values.len()),
     }
+}
+
+pub(crate) fn format_steps(steps: &[ListStep]) -> String {
+    format!("[{}]", steps.iter().map(ListStep::to_string).collect::<Vec<_>>().join(" "))
 }
 
 /// Returns what is in accounts: `#0 has 95 by 7`.

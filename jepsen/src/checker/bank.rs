@@ -22,9 +22,16 @@
 //! a proof even though the server supplied the versions. An indeterminate transfer that no read saw
 //! is omitted, because nothing observed depends on it. If no read follows the last transfer, a loss
 //! would be invisible and the verdict is unknown.
+//!
+//! The versions of a bank across shards do not compare. There each transfer names the transfers
+//! that it replaces, which orders the states of each account. Instead of 3 to 6:
+//!
+//! 7. no two committed transfers replace the same state of an account;
+//! 8. the [dependencies](super::dependencies) of all such banks have no cycle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::checker::dependencies::{Dependency, DependencyGraph};
 use crate::checker::linearizable::effective_read_mode;
 use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
 use crate::history::{
@@ -60,6 +67,8 @@ struct BankHistory<'h> {
     reads: Vec<BankRead<'h>>,
     /// Per account: its versions, and the transfers that created them.
     versions: BTreeMap<u32, BTreeMap<u64, u64>>,
+    /// Whether its accounts are on several shards.
+    is_spread: bool,
     /// The opening total.
     total: i64,
     /// The first violation.
@@ -76,13 +85,17 @@ pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerVerdictWi
         let why = "it promises less than was asked for".to_owned();
         verdict = CheckerVerdict::Invalid(CounterExample::new(history, why, vec![place]));
     }
+    let mut graph = DependencyGraph::new(history);
     for bank in banks.values_mut() {
-        bank.check();
+        bank.check(&mut graph);
         if let Some((why, places)) = bank.violation.take() {
             let found = CounterExample::new(history, why, places);
             verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
         }
         unread += usize::from(!bank.has_final_read());
+    }
+    if let Some(cycle) = graph.find_cycle("account") {
+        verdict = verdict.most_severe(CheckerVerdict::Invalid(cycle));
     }
     if unread != 0 {
         let why = format!("{unread} banks were not read after the last of their transfers");
@@ -90,10 +103,11 @@ pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerVerdictWi
     }
     let sum = |count: fn(&BankHistory<'_>) -> usize| banks.values().map(count).sum::<usize>();
     let evidence = format!(
-        "{} banks, {} transfers of unknown outcome or done of which {} are ordered, {} readings",
+        "{} banks, {} across shards, {} transfers of unknown outcome or done of which {} are ordered, {} readings",
         banks.len(),
+        sum(|bank| bank.is_spread.into()),
         sum(|bank| bank.transfers.values().filter(|it| !it.is_refused()).count()),
-        sum(|bank| bank.transfers.values().filter(|it| it.version.is_some()).count()),
+        sum(|bank| bank.transfers.values().filter(|it| it.has_committed()).count()),
         sum(|bank| bank.reads.len())
     );
     Some(CheckerVerdictWithEvidence { checker: "bank", verdict, evidence })
@@ -116,7 +130,8 @@ fn group_by_bank(history: &OperationHistory) -> BTreeMap<HistoryKeyId, BankHisto
                 bank.transfers.insert(*by, BankTransfer { op_index, operation, version });
                 // A transfer without preconditions opens the bank.
                 let asked = &operation.accounts;
-                if !asked.is_empty() && asked.iter().all(|it| it.revision == 0) {
+                bank.is_spread |= asked.iter().any(|it| it.replaces.is_some());
+                if !asked.is_empty() && asked.iter().all(|it| it.replaces.unwrap_or(it.revision) == 0) {
                     bank.total = asked.iter().map(|it| it.balance).sum();
                 }
             }
@@ -140,12 +155,21 @@ impl BankTransfer<'_> {
     fn is_refused(&self) -> bool {
         matches!(self.operation.outcome, JepsenOpOutcome::Fail(..))
     }
+
+    /// Whether it was acknowledged, or a read has shown it.
+    fn has_committed(&self) -> bool {
+        !self.is_refused() && (self.version.is_some() || self.operation.ok_payload().is_some())
+    }
 }
 
 impl BankHistory<'_> {
-    fn check(&mut self) {
+    fn check(&mut self, graph: &mut DependencyGraph<'_>) {
         self.check_total_and_no_overdraft();
         self.match_reads_to_transfers();
+        self.check_refusals();
+        if self.is_spread {
+            return self.add_dependencies(graph);
+        }
         self.check_acked_have_versions();
         self.index_versions_check_unique();
         self.check_preconditions();
@@ -212,7 +236,7 @@ impl BankHistory<'_> {
                     shows("before it began")
                 } else if made.is_none_or(|to| to.balance != it.balance) {
                     shows("which was not to leave it so")
-                } else if version.0 != it.revision {
+                } else if version.0 != it.revision && !self.is_spread {
                     shows(&format!("as of version {}, which is of {}", it.revision, version.0))
                 } else {
                     continue;
@@ -243,20 +267,56 @@ impl BankHistory<'_> {
         }
     }
 
+    fn check_refusals(&mut self) {
+        let is_groundless = |transfer: &BankTransfer<'_>| {
+            let Some((_, told)) = transfer.operation.response().filter(|_| transfer.is_refused()) else { return false };
+            transfer.operation.accounts.iter().all(|counts_on| {
+                let now = told.accounts.iter().find(|it| it.account == counts_on.account);
+                match counts_on.replaces {
+                    Some(by) => now.map_or(0, |it| it.by) == by,
+                    None => now.map_or(0, |it| it.revision) == counts_on.revision,
+                }
+            })
+        };
+        if let Some((by, transfer)) = self.transfers.iter().find(|(_, it)| is_groundless(it)) {
+            let why = format!("transfer {by} was refused, although all is as it counts on");
+            self.record_violation(why, vec![transfer.op_index]);
+        }
+    }
+
+    fn add_dependencies(&mut self, graph: &mut DependencyGraph<'_>) {
+        let place_of = |by: u64| self.transfers.get(&by).map(|it| it.op_index);
+        // By account and the transfer that wrote it: the operation that wrote it next.
+        let mut successors = BTreeMap::new();
+        for transfer in self.transfers.values().filter(|it| it.has_committed()) {
+            for to in &transfer.operation.accounts {
+                let (account, replaced) = (to.account, to.replaces.unwrap_or_default());
+                if let Some(other) = successors.insert((account, replaced), transfer.op_index) {
+                    let why = format!("a lost update: two transfers replace what {replaced} left in #{account}");
+                    self.violation.get_or_insert((why, vec![other, transfer.op_index]));
+                }
+                if let Some(before) = place_of(replaced) {
+                    graph.add(before, transfer.op_index, Dependency::WriteWrite(account.into()));
+                }
+            }
+        }
+        let accounts: BTreeSet<u32> = successors.keys().map(|(account, _)| *account).collect();
+        for read in &self.reads {
+            for &account in &accounts {
+                let by = read.seen.iter().find(|it| it.account == account).map_or(0, |it| it.by);
+                if let Some(writer) = place_of(by) {
+                    graph.add(writer, read.op_index, Dependency::WriteRead(account.into()));
+                }
+                if let Some(&next) = successors.get(&(account, by)) {
+                    graph.add(read.op_index, next, Dependency::ReadWrite(account.into()));
+                }
+            }
+        }
+    }
+
     fn check_preconditions(&mut self) {
         let mut wrong = None;
-        for (by, transfer) in &self.transfers {
-            if let Some((_, told)) = transfer.operation.response().filter(|_| transfer.is_refused()) {
-                let is_so = |counts_on: &BankAccount| {
-                    let now = told.accounts.iter().find(|it| it.account == counts_on.account);
-                    now.map_or(0, |it| it.revision) == counts_on.revision
-                };
-                if transfer.operation.accounts.iter().all(is_so) {
-                    let why = format!("transfer {by} was refused, although all is as it counts on");
-                    wrong.get_or_insert((why, vec![transfer.op_index]));
-                }
-                continue;
-            }
+        for (by, transfer) in self.transfers.iter().filter(|(_, it)| !it.is_refused()) {
             let Some((version, _)) = transfer.version else { continue };
             for counts_on in &transfer.operation.accounts {
                 let since = counts_on.revision.saturating_add(1);

@@ -14,6 +14,8 @@
 //!   bank           no money is made or lost, and each read of a bank is a snapshot
 //!   append         appends and reads of a list are linearizable
 //!   queue          each item is delivered once and in order, unless a pop had an unknown outcome
+//!   txn            transactions on lists are strictly serializable
+//!     dependencies   a cycle of ww, wr, rw and real-time edges    O(n log n), decides
 //!   failover       a client of a surviving node learns the outcome of each write
 //!   replicas       those of a shard that applied the same entries have the same state
 //!   liveness       after the last heal, every shard serves again
@@ -42,6 +44,7 @@ use crate::history::{HistoryValue as Seen, JepsenClientOperation, JepsenOpFuncti
 mod bank;
 mod counter;
 pub(crate) mod coverage;
+mod dependencies;
 mod failover;
 mod linearizable;
 mod lists;
@@ -50,6 +53,7 @@ mod set;
 mod shards;
 mod solvers;
 mod stale;
+mod transactions;
 mod ttl;
 
 #[cfg(test)]
@@ -200,6 +204,7 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
     findings.extend(check_banks(history));
     findings.extend(lists::check_append_lists(history));
     findings.extend(lists::check_queues(history));
+    findings.extend(transactions::check_transactions(history));
     findings.extend(settings.failover.then(|| failover::check_failovers(history)));
     findings.extend(check_replica_agreement(history));
     findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));
@@ -260,6 +265,7 @@ fn operation_json(history: &OperationHistory, operation: &JepsenClientOperation)
         }
     };
     set("value", json!(operation.value));
+    set("steps", json!(Some(operation.steps_with_results()).filter(|steps| !steps.is_empty())));
     set("mode", json!(operation.mode));
     set("ttl_ms", json!(operation.ttl_ms));
     set("end", json!(operation.end_time().map(|end| end.index)));

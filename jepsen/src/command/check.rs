@@ -276,12 +276,14 @@ fn format_edn_event(
     let response = operation.ok_payload().filter(|_| kind == "ok");
     let reads = operation.function.returns_value();
     let value = response.filter(|_| reads).map_or(&operation.value, |response| &response.value);
-    let mut line = format!(
-        "{{:index {}, :time {}, :process {}, :type :{kind}, :f :{function}, :value {}",
-        at.index,
-        at.time_ns,
-        operation.process,
+    let value = if operation.function == JepsenOpFunction::Txn {
+        report::format_steps(response.map_or(&operation.steps, |response| &response.steps))
+    } else {
         format_edn_value(history, operation.key, value, operation.function == JepsenOpFunction::List)
+    };
+    let mut line = format!(
+        "{{:index {}, :time {}, :process {}, :type :{kind}, :f :{function}, :value {value}",
+        at.index, at.time_ns, operation.process,
     );
     let told = operation.response().filter(|_| kind != "invoke").map(|(_, response)| &response.accounts);
     let accounts = told.unwrap_or(&operation.accounts);

@@ -48,8 +48,8 @@ pub struct JepsenRunCliArgs {
     #[arg(long, value_name = "NAME", default_value = "register")]
     workload: WorkloadKind,
 
-    /// Client protocol; redis also supports `register`, `cas`, `counter` and `set` [default: http;
-    /// redis for `append` and `queue`]
+    /// Client protocol; redis also supports `register`, `cas`, `counter`, `set` and `bank` [default: http;
+    /// redis for `append`, `queue` and `txn`]
     #[arg(long, value_name = "NAME")]
     protocol: Option<WorkloadProtocol>,
 

@@ -279,10 +279,10 @@ impl JepsenSuiteProfile {
             // Long enough for each fault to have its turn, whatever the seed.
             Self::Ci => vec![
                 JepsenScenario::new(WorkloadKind::Register, &[Kill, Partition, Pause, Membership], 25),
-                JepsenScenario::new(WorkloadKind::Cas, &[Kill, Transfer], 12).over_redis(),
+                JepsenScenario::new(WorkloadKind::Txn, &[Kill, Transfer], 12),
                 JepsenScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
-                JepsenScenario::new(WorkloadKind::Set, &[BitFlip], 6),
+                JepsenScenario::new(WorkloadKind::Cas, &[BitFlip], 6).over_redis(),
                 JepsenScenario::new(WorkloadKind::Counter, &[Truncate], 6),
                 JepsenScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
                 JepsenScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
@@ -295,6 +295,7 @@ impl JepsenSuiteProfile {
             Self::Lists => vec![
                 JepsenScenario::new(WorkloadKind::Append, &[Kill, Partition, Pause], 25),
                 JepsenScenario::new(WorkloadKind::Queue, &[Kill, Partition, Pause], 25),
+                JepsenScenario::new(WorkloadKind::Txn, &[Kill, Partition, Pause], 25),
             ],
             Self::Nightly => {
                 let under = |workload: &WorkloadKind| {

@@ -104,6 +104,47 @@ pub struct HistoryEventPayload {
     /// Accounts of a bank: on the `invoke` of a transfer what is to be in them, on an answer what was read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub accounts: Vec<BankAccount>,
+    /// The steps of a transaction on lists; on an answer, with their results.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<ListStep>,
+}
+
+/// A step of a transaction. A list is named by the number in its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ListStep {
+    Append {
+        list: u64,
+        item: u64,
+        /// The list's length afterwards.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        length: Option<usize>,
+    },
+    Read {
+        list: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        items: Option<Vec<u64>>,
+    },
+}
+
+impl ListStep {
+    pub(crate) fn list(&self) -> u64 {
+        let (Self::Append { list, .. } | Self::Read { list, .. }) = self;
+        *list
+    }
+}
+
+/// Elle's notation: `[:append 3 17]` or `[:r 3 [16 17]]`.
+impl fmt::Display for ListStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Append { list, item, .. } => write!(f, "[:append {list} {item}]"),
+            Self::Read { list, items: None } => write!(f, "[:r {list} nil]"),
+            Self::Read { list, items: Some(items) } => {
+                write!(f, "[:r {list} [{}]]", items.iter().map(u64::to_string).collect::<Vec<_>>().join(" "))
+            }
+        }
+    }
 }
 
 /// What a page of a list says beside its keys.
@@ -123,8 +164,11 @@ pub struct BankAccount {
     pub(crate) balance: i64,
     /// The transfer that left it so: its value.
     pub(crate) by: u64,
-    /// The version: the one that it has, or that a transfer expects; 0: no such key.
+    /// The version: the one that it has, or that a transfer expects; 0: no such key, or not reported.
     pub(crate) revision: u64,
+    /// In a transfer across shards, whose versions do not compare: the transfer that it expects to find; 0: no such key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<u64>,
 }
 
 /// What a replica said of its state.
@@ -211,6 +255,8 @@ pub enum JepsenOpFunction {
     Enqueue,
     /// Pops the first item of a queue; the value is null if it is empty.
     Dequeue,
+    /// Appends to lists and reads them, atomically. It has steps instead of a key.
+    Txn,
     /// Injects a fault, until [`JepsenOpFunction::Heal`].
     Fault,
     /// Repairs what was broken.
@@ -247,6 +293,7 @@ impl JepsenOpFunction {
             Self::Range => "range",
             Self::Enqueue => "enqueue",
             Self::Dequeue => "dequeue",
+            Self::Txn => "txn",
             Self::Fault => "fault",
             Self::Heal => "heal",
             Self::Compare => "compare",

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::{
     BankAccount, HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, JepsenOpFunction,
-    NemesisOrObserver, ReadMode,
+    ListStep, NemesisOrObserver, ReadMode,
 };
 
 /// A whole history, as operations in the order of their invocations.
@@ -49,6 +49,8 @@ pub struct JepsenClientOperation {
     pub(crate) expected_version: Option<u64>,
     /// The account values to write.
     pub(crate) accounts: Vec<BankAccount>,
+    /// The steps of a transaction, as it was invoked.
+    pub(crate) steps: Vec<ListStep>,
     pub(crate) call: HistoryIndexAndTime,
     pub(crate) outcome: JepsenOpOutcome,
 }
@@ -90,6 +92,11 @@ impl JepsenClientOperation {
             JepsenOpOutcome::Ok(_, response) => Some(response),
             JepsenOpOutcome::Fail(..) | JepsenOpOutcome::Open(..) => None,
         }
+    }
+
+    /// The steps of a transaction, with their results if it succeeded.
+    pub(crate) fn steps_with_results(&self) -> &[ListStep] {
+        self.ok_payload().map_or(&self.steps, |response| &response.steps)
     }
 
     /// The response and its time, for a success or a failed condition.
@@ -223,7 +230,7 @@ impl InvokeCompletionPairer {
             },
         }
         let key = event.key.map(|name| self.intern_key(name)).transpose()?;
-        let HistoryEventPayload { value, mode, ttl_ms, node, revision, accounts, .. } = event.answer;
+        let HistoryEventPayload { value, mode, ttl_ms, node, revision, accounts, steps, .. } = event.answer;
         self.history.operations.push(JepsenClientOperation {
             process,
             function: event.function,
@@ -234,6 +241,7 @@ impl InvokeCompletionPairer {
             node,
             expected_version: revision,
             accounts,
+            steps,
             call: HistoryIndexAndTime { index: event.index, time_ns: event.time_ns },
             outcome: JepsenOpOutcome::Open(None, "no end was noted".into()),
         });
@@ -257,7 +265,7 @@ impl InvokeCompletionPairer {
         let error = || event.error.clone().unwrap_or_default().into();
         operation.outcome = match event.kind {
             HistoryEventType::Fail => {
-                let told = event.answer.applied.is_some();
+                let told = event.answer.applied.is_some() || !event.answer.accounts.is_empty();
                 JepsenOpOutcome::Fail(moment, error(), told.then(|| Box::new(event.answer)))
             }
             HistoryEventType::Info => JepsenOpOutcome::Open(Some(moment), error()),

@@ -350,6 +350,8 @@ impl FaultSchedule {
     pub(crate) fn validation_error(&self, nodes: u32, shards: u32) -> Option<String> {
         self.steps.iter().enumerate().find_map(|(number, step)| {
             let (what, least, most) = match step.fault.target {
+                // Shard 0 has no keys, but its leader coordinates requests across shards.
+                FaultTarget::Leader(0) => ("shard", 1, shards),
                 FaultTarget::Node(node) | FaultTarget::Majority(node) => ("node", node, nodes),
                 FaultTarget::Leader(shard) | FaultTarget::Others(shard) | FaultTarget::Follower(shard) => {
                     ("shard", shard, shards)

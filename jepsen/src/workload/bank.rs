@@ -1,25 +1,34 @@
 //! The bank workload: transfers between accounts, and atomic reads of all accounts.
 //!
-//! A bank's accounts share a slot, so one transaction can cover them; each shard has one bank at a
-//! time. A transfer is conditional on the versions or values that its client last saw; if those are
-//! outdated, the same transaction reads all accounts instead. An account stores its balance and the
-//! number of the transfer that wrote it.
+//! A transfer is conditional on the versions or values that its client last saw; if those are
+//! outdated, it reads all accounts instead. An account stores its balance and the number of the
+//! transfer that wrote it.
+//!
+//! | Bank | Accounts | Transfer | Read |
+//! |---|---|---|---|
+//! | HTTP, even number | in one slot | transaction | transaction |
+//! | HTTP, odd number | on successive shards | transaction | transaction or `MGET` |
+//! | Redis | on successive shards | `WATCH` and `MSET`, or a script | `MGET` |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
+use steadfast_cli::api::command::Word;
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{GetOp, Op, OpResult, PutOp};
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
+use steadfast_cli::client::Client;
+use steadfast_cli::client::kv::Facts;
 use tokio::task::JoinSet;
 
 use crate::history::{BankAccount, HistoryEventPayload, HistoryEventType, HistoryValue, JepsenOpFunction, ReadMode};
-use crate::workload::connection::{leader_hint, payload_from_metadata, read_mode_from_reply};
-use crate::workload::reply::{UNPARSABLE_VALUE, WorkloadOpSuccess};
+use crate::workload::connection::{WorkloadConnection, leader_hint, payload_from_metadata, read_mode_from_reply};
+use crate::workload::redis::{ValueSwap, WorkloadRedisConnection};
+use crate::workload::reply::{UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess};
 use crate::workload::session::WorkloadClient;
-use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext};
+use crate::workload::{FINAL_READ_ATTEMPTS, RotatingKeyPool, WorkloadContext};
 
 const ACCOUNTS_PER_BANK: u32 = 5;
 const INITIAL_BALANCE: i64 = 100;
@@ -41,13 +50,35 @@ struct AccountBeforeAndAfter {
     to: BankAccount,
 }
 
+#[derive(Debug)]
+pub(super) struct Bank {
+    name: String,
+    /// Their keys.
+    pub(super) accounts: Vec<String>,
+    /// The shard of its name, and of its first account.
+    shard: u32,
+    /// Whether its accounts are on successive shards instead of in one slot.
+    is_spread: bool,
+}
+
+enum TransferReply {
+    /// With the new version of each changed account, if the response has them.
+    Done(WorkloadOpSuccess, Vec<u64>),
+    /// With the accounts as they are.
+    Refused(HistoryEventPayload),
+}
+
 pub(super) async fn run_bank_client(mut session: WorkloadClient) {
     // What this client saw last of a bank.
-    let mut held: BTreeMap<String, Vec<BankAccount>> = BTreeMap::new();
+    let mut held: BTreeMap<u64, Vec<BankAccount>> = BTreeMap::new();
     while !session.shared.is_stopped() {
-        let bank = session.choose_key();
+        let number = session.choose_key_number();
+        let bank = Bank::new(&session.shared, number);
+        if bank.is_spread && !session.may_span_shards() {
+            continue;
+        }
         let act = session.pick_action(&ACTION_WEIGHTS);
-        let seen = held.remove(&bank).filter(|_| matches!(act, BankAction::Transfer));
+        let seen = held.remove(&number).filter(|_| matches!(act, BankAction::Transfer));
         let by = session.shared.next_unique_value();
         let changes = seen.as_ref().map(|seen| plan_transfer(seen, by, &mut session.random));
         let now = match seen.zip(changes.filter(|changes| !changes.is_empty())) {
@@ -55,7 +86,7 @@ pub(super) async fn run_bank_client(mut session: WorkloadClient) {
             None => session.read_balances(&bank).await,
         };
         if let Ok(now) = now {
-            held.insert(bank, now);
+            held.insert(number, now);
         }
     }
 }
@@ -67,7 +98,7 @@ pub(super) async fn read_all_banks(shared: &Arc<WorkloadContext>) {
         let mut session = WorkloadClient::patient(shared, node, node);
         readers.spawn(async move {
             for number in 0..session.shared.keys.total_keys_issued() {
-                let bank = session.shared.key_name(number);
+                let bank = Bank::new(&session.shared, number);
                 for _ in 0..FINAL_READ_ATTEMPTS {
                     if session.read_balances(&bank).await.is_ok() {
                         break;
@@ -79,14 +110,95 @@ pub(super) async fn read_all_banks(shared: &Arc<WorkloadContext>) {
     readers.join_all().await;
 }
 
-/// Returns the keys of a bank's accounts: all of its slot.
-pub(super) fn account_keys(bank: &str) -> Vec<String> {
-    (0..ACCOUNTS_PER_BANK).map(|account| account_key(bank, account)).collect()
-}
+impl Bank {
+    pub(super) fn new(shared: &WorkloadContext, number: u64) -> Self {
+        Self::named(&shared.keys, &shared.prefix, number, shared.always_spans_shards || number % 2 == 1)
+    }
 
-fn account_key(bank: &str, account: u32) -> String {
-    // The braces put it into the slot of the bank's own name, wherever they stand.
-    format!("{bank}{{{bank}}}{account}")
+    fn named(keys: &RotatingKeyPool, prefix: &str, number: u64, is_spread: bool) -> Self {
+        let name = keys.key_name(prefix, number);
+        let key = |account: u32| {
+            if is_spread {
+                return keys.key_name(&format!("{name}/"), number + u64::from(account));
+            }
+            // The braces put it into the slot of the bank's own name, wherever they stand.
+            format!("{name}{{{name}}}{account}")
+        };
+        let accounts = (0..ACCOUNTS_PER_BANK).map(key).collect();
+        Self { shard: keys.shard_of_key(&name), name, accounts, is_spread }
+    }
+
+    fn account_key(&self, account: &BankAccount) -> &str {
+        &self.accounts[account.account as usize]
+    }
+
+    /// Returns what to record of an HTTP response. One across shards has no count, term or time of any of them.
+    fn success(&self, facts: &Facts, accounts: Vec<BankAccount>) -> WorkloadOpSuccess {
+        let metadata = if self.is_spread {
+            HistoryEventPayload { node: Some(facts.node), shard: Some(self.shard), ..HistoryEventPayload::default() }
+        } else {
+            payload_from_metadata(facts)
+        };
+        let payload = HistoryEventPayload { mode: read_mode_from_reply(facts), accounts, ..metadata };
+        WorkloadOpSuccess { payload, leader: leader_hint(facts), observed: None }
+    }
+
+    async fn read(&self, via: &mut WorkloadConnection, by_mget: bool) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
+        match via {
+            WorkloadConnection::Redis(connection) => {
+                let payload = payload_from_values(connection.mget_texts(&self.accounts).await?);
+                Ok(WorkloadOpSuccess { payload, ..WorkloadOpSuccess::default() })
+            }
+            WorkloadConnection::Http(client) if by_mget && self.is_spread => {
+                let keys = self.accounts.iter().map(String::as_bytes);
+                let read = client.command(&std::iter::once(&b"MGET"[..]).chain(keys).collect::<Vec<_>>()).await?;
+                let Word::List(words) = read.result else {
+                    return Err(WorkloadOpFailure::new(HistoryEventType::Info, format!("strange: {:?}", read.result)));
+                };
+                let values = words.iter().map(|word| Some(String::from_utf8_lossy(&word.to_bytes()?).into_owned()));
+                Ok(self.success(&read.facts, payload_from_values(values.collect()).accounts))
+            }
+            WorkloadConnection::Http(client) => {
+                let read = client.txn(&TxnRequest { then: account_read_ops(self), ..TxnRequest::default() }).await?;
+                Ok(self.success(&read.facts, parse_account_reads(&read.answer)))
+            }
+        }
+    }
+
+    async fn transfer_over_http(
+        &self,
+        client: &Client,
+        changes: &[AccountBeforeAndAfter],
+        by_value: bool,
+    ) -> Result<TransferReply, WorkloadOpFailure> {
+        let done = client.txn(&transfer_txn(self, changes, by_value)).await?;
+        if !done.answer.succeeded {
+            return Ok(TransferReply::Refused(self.success(&done.facts, parse_account_reads(&done.answer)).payload));
+        }
+        let mut success = self.success(&done.facts, Vec::new());
+        success.payload.revision = done.answer.revision.filter(|_| !self.is_spread).map(|it| it.0);
+        let revision = |result: &OpResult| if let OpResult::Put(put) = result { put.revision.0 } else { 0 };
+        Ok(TransferReply::Done(success, done.answer.results.iter().map(revision).collect()))
+    }
+
+    async fn transfer_over_redis(
+        &self,
+        connection: &mut WorkloadRedisConnection,
+        changes: &[AccountBeforeAndAfter],
+        by_script: bool,
+    ) -> Result<TransferReply, WorkloadOpFailure> {
+        let swap = |AccountBeforeAndAfter { from, to }: &AccountBeforeAndAfter| {
+            let old = if from.by == 0 { String::new() } else { encode_account(from) };
+            ValueSwap { key: self.account_key(to), old, new: encode_account(to) }
+        };
+        let swaps: Vec<_> = changes.iter().map(swap).collect();
+        if !by_script {
+            connection.swap_watched(&swaps).await?;
+        } else if let Some(values) = connection.swap_by_script(&swaps, &self.accounts).await? {
+            return Ok(TransferReply::Refused(payload_from_values(values)));
+        }
+        Ok(TransferReply::Done(WorkloadOpSuccess::default(), Vec::new()))
+    }
 }
 
 /// Returns what a transfer changes: it opens a bank without accounts, and else moves some money from one
@@ -94,7 +206,7 @@ fn account_key(bank: &str, account: u32) -> String {
 fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountBeforeAndAfter> {
     if seen.is_empty() {
         let open = |account| {
-            let from = BankAccount { account, balance: 0, by: 0, revision: 0 };
+            let from = BankAccount { account, balance: 0, by: 0, revision: 0, replaces: None };
             AccountBeforeAndAfter { from, to: BankAccount { balance: INITIAL_BALANCE, by, ..from } }
         };
         return (0..ACCOUNTS_PER_BANK).map(open).collect();
@@ -114,64 +226,61 @@ fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<Acco
 
 impl WorkloadClient {
     /// Reads all accounts of a bank at once.
-    async fn read_balances(&mut self, bank: &str) -> Result<Vec<BankAccount>, HistoryEventType> {
-        let mode = Some(ReadMode::Linearizable);
-        let call = self.build_invocation(
-            JepsenOpFunction::Balances,
-            bank,
-            HistoryEventPayload { mode, ..HistoryEventPayload::default() },
-        );
-        let request = TxnRequest { then: account_read_ops(bank), ..TxnRequest::default() };
+    async fn read_balances(&mut self, bank: &Bank) -> Result<Vec<BankAccount>, HistoryEventType> {
+        let asked = HistoryEventPayload { mode: Some(ReadMode::Linearizable), ..HistoryEventPayload::default() };
+        let call = self.build_invocation(JepsenOpFunction::Balances, &bank.name, asked);
+        let by_mget = self.random.random();
         let (machine, begun) = self.pick_node_and_record_invoke(call);
-        let read = self.connection(machine).http_client().txn(&request).await;
-        let seen = read.as_ref().map(|it| parse_account_reads(&it.answer)).unwrap_or_default();
-        let reply = read.map_err(Into::into).map(|it| {
-            let (mode, accounts) = (read_mode_from_reply(&it.facts), seen.clone());
-            let payload = HistoryEventPayload { mode, accounts, ..payload_from_metadata(&it.facts) };
-            WorkloadOpSuccess { payload, leader: leader_hint(&it.facts), observed: None }
-        });
+        let reply = bank.read(self.connection(machine), by_mget).await;
+        let seen = reply.as_ref().map(|it| it.payload.accounts.clone()).unwrap_or_default();
         // Whether it is executed or not changes nothing.
-        self.complete_operation(begun, bank, reply, false).await.map(|_| seen)
+        self.complete_operation(begun, &bank.name, reply, false).await.map(|_| seen)
     }
 
     /// Changes accounts if they are as they were seen. Returns what is in them all then, as far as this
     /// client knows.
     async fn transfer(
         &mut self,
-        bank: &str,
+        bank: &Bank,
         by: u64,
         seen: &[BankAccount],
         changes: &[AccountBeforeAndAfter],
     ) -> Result<Vec<BankAccount>, HistoryEventType> {
-        let accounts = changes.iter().map(|change| change.to).collect();
-        let asked = HistoryEventPayload { value: HistoryValue::One(by), accounts, ..HistoryEventPayload::default() };
-        let call = self.build_invocation(JepsenOpFunction::Transfer, bank, asked);
-        let by_value = self.random.random_range(0..2) == 0;
-        let request = transfer_txn(bank, changes, by_value);
+        let accounts = changes.iter().map(|it| BankAccount { replaces: bank.is_spread.then_some(it.from.by), ..it.to });
+        let (value, accounts) = (HistoryValue::One(by), accounts.collect());
+        let asked = HistoryEventPayload { value, accounts, ..HistoryEventPayload::default() };
+        let call = self.build_invocation(JepsenOpFunction::Transfer, &bank.name, asked);
+        let by_value = self.random.random();
         let (machine, begun) = self.pick_node_and_record_invoke(call);
-        let done = match self.connection(machine).http_client().txn(&request).await {
-            Ok(it) if !it.answer.succeeded => {
-                let now = parse_account_reads(&it.answer);
-                let current = HistoryEventPayload { accounts: now.clone(), ..payload_from_metadata(&it.facts) };
+        let reply = match self.connection(machine) {
+            WorkloadConnection::Http(client) => bank.transfer_over_http(client, changes, by_value).await,
+            WorkloadConnection::Redis(connection) => bank.transfer_over_redis(connection, changes, by_value).await,
+        };
+        let (reply, revisions) = match reply {
+            Ok(TransferReply::Refused(current)) => {
+                let now = current.accounts.clone();
                 self.record_failed_condition(begun, "the accounts are not as they were seen".to_owned(), current);
                 return Ok(now);
             }
-            done => done,
+            Ok(TransferReply::Done(mut success, revisions)) => {
+                success.payload.value = HistoryValue::One(by);
+                (Ok(success), revisions)
+            }
+            Err(failure) => (Err(failure), Vec::new()),
         };
-        let revision = done.as_ref().ok().and_then(|it| it.answer.revision).map(|it| it.0);
-        let reply = done.map_err(Into::into).map(|it| {
-            let payload =
-                HistoryEventPayload { value: HistoryValue::One(by), revision, ..payload_from_metadata(&it.facts) };
-            WorkloadOpSuccess { payload, leader: leader_hint(&it.facts), observed: None }
-        });
-        let ended = self.complete_operation(begun, bank, reply, true).await;
-        ended.map(|_| accounts_after_transfer(seen, changes, revision.unwrap_or_default()))
+        let ended = self.complete_operation(begun, &bank.name, reply, true).await;
+        ended.map(|_| accounts_after_transfer(seen, changes, &revisions))
     }
 }
 
 /// Returns what is in all accounts after a transfer, if nobody else did anything.
-fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountBeforeAndAfter], revision: u64) -> Vec<BankAccount> {
-    let made = changes.iter().map(|change| BankAccount { revision, ..change.to });
+fn accounts_after_transfer(
+    seen: &[BankAccount],
+    changes: &[AccountBeforeAndAfter],
+    revisions: &[u64],
+) -> Vec<BankAccount> {
+    let revisions = revisions.iter().copied().chain(std::iter::repeat(0));
+    let made = changes.iter().zip(revisions).map(|(change, revision)| BankAccount { revision, ..change.to });
     let is_old = |it: &&BankAccount| changes.iter().all(|change| change.to.account != it.account);
     let mut all: Vec<BankAccount> = seen.iter().filter(is_old).copied().chain(made).collect();
     all.sort_unstable_by_key(|it| it.account);
@@ -179,19 +288,19 @@ fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountBeforeAndAfte
 }
 
 /// Returns a transfer: the changes, if the accounts are as they were seen; else all accounts are read.
-fn transfer_txn(bank: &str, changes: &[AccountBeforeAndAfter], by_value: bool) -> TxnRequest {
-    let condition = |change: &AccountBeforeAndAfter| {
-        let BankAccount { account, revision, .. } = change.from;
-        let key = Some(account_key(bank, account));
-        let blank = TxnCondition { key, ..TxnCondition::default() };
-        match (revision, by_value) {
-            (0, _) => TxnCondition { exists: Some(false), ..blank },
-            (_, true) => TxnCondition { value: Some(encode_account(&change.from)), ..blank },
-            (_, false) => TxnCondition { revision: Some(Exact(revision)), ..blank },
+fn transfer_txn(bank: &Bank, changes: &[AccountBeforeAndAfter], by_value: bool) -> TxnRequest {
+    let condition = |AccountBeforeAndAfter { from, .. }: &AccountBeforeAndAfter| {
+        let blank = TxnCondition { key: Some(bank.account_key(from).to_owned()), ..TxnCondition::default() };
+        if from.by == 0 {
+            TxnCondition { exists: Some(false), ..blank }
+        } else if by_value || from.revision == 0 {
+            TxnCondition { value: Some(encode_account(from)), ..blank }
+        } else {
+            TxnCondition { revision: Some(Exact(from.revision)), ..blank }
         }
     };
     let put = |change: &AccountBeforeAndAfter| {
-        let (key, value) = (Some(account_key(bank, change.to.account)), Some(encode_account(&change.to)));
+        let (key, value) = (Some(bank.account_key(&change.to).to_owned()), Some(encode_account(&change.to)));
         Op::Put(PutOp { key, value, ..PutOp::default() })
     };
     TxnRequest {
@@ -201,9 +310,18 @@ fn transfer_txn(bank: &str, changes: &[AccountBeforeAndAfter], by_value: bool) -
     }
 }
 
-fn account_read_ops(bank: &str) -> Vec<Op> {
+fn account_read_ops(bank: &Bank) -> Vec<Op> {
     let read = |key| Op::Get(GetOp { key: Some(key), key64: None });
-    account_keys(bank).into_iter().map(read).collect()
+    bank.accounts.iter().cloned().map(read).collect()
+}
+
+/// Parses the reply to an `MGET` of all accounts, which has no versions.
+fn payload_from_values(values: Vec<Option<String>>) -> HistoryEventPayload {
+    let found = (0..ACCOUNTS_PER_BANK).zip(values).filter_map(|(account, value)| {
+        let (balance, by) = parse_account(&value?);
+        Some(BankAccount { account, balance, by, revision: 0, replaces: None })
+    });
+    HistoryEventPayload { accounts: found.collect(), ..HistoryEventPayload::default() }
 }
 
 /// Parses the response to [`account_read_ops`].
@@ -213,7 +331,7 @@ fn parse_account_reads(response: &TxnAnswer) -> Vec<BankAccount> {
         OpResult::Get(got) if got.found => {
             let (balance, by) = parse_account(got.value.as_deref().unwrap_or_default());
             let revision = got.revision.map_or(0, |revision| revision.0);
-            Some(BankAccount { account, balance, by, revision })
+            Some(BankAccount { account, balance, by, revision, replaces: None })
         }
         OpResult::Get(_) | OpResult::Put(_) | OpResult::Delete(_) | OpResult::Incr(_) => None,
     });
@@ -240,19 +358,21 @@ mod tests {
     use super::*;
 
     fn opened_accounts(by: u64, revision: u64) -> Vec<BankAccount> {
-        let one = |account| BankAccount { account, balance: INITIAL_BALANCE, by, revision };
+        let one = |account| BankAccount { account, balance: INITIAL_BALANCE, by, revision, replaces: None };
         (0..ACCOUNTS_PER_BANK).map(one).collect()
     }
 
     #[test]
-    fn all_accounts_of_a_bank_are_in_its_slot() {
-        for bank in ["r3.0", "jepsen/1f-2a/17.4"] {
-            let accounts = account_keys(bank);
-            assert_eq!(accounts.len(), 5);
-            for account in &accounts {
-                assert_eq!(slot::of(account.as_bytes()), slot::of(bank.as_bytes()), "{account}");
-                assert!(account.starts_with(bank), "what is left is named like the run");
-            }
+    fn accounts_of_a_bank_are_in_its_slot_or_on_successive_shards() {
+        let keys = RotatingKeyPool::new(4, 1, 1);
+        for prefix in ["r", "jepsen/1f-2a/"] {
+            let [local, spread] = [false, true].map(|is_spread| Bank::named(&keys, prefix, 2, is_spread));
+            let slots: Vec<_> = local.accounts.iter().map(|key| slot::of(key.as_bytes())).collect();
+            assert_eq!(slots, [slot::of(local.name.as_bytes()); 5]);
+            let shards: Vec<_> = spread.accounts.iter().map(|key| keys.shard_of_key(key)).collect();
+            assert_eq!((spread.shard, shards), (3, vec![3, 4, 1, 2, 3]));
+            let mut all = local.accounts.iter().chain(&spread.accounts);
+            assert!(all.all(|key| key.starts_with(&local.name)), "what is left is named like the run");
         }
     }
 
@@ -267,7 +387,7 @@ mod tests {
                 assert_eq!((from.account, to.by, to.revision), (to.account, by, from.revision));
                 assert!(0 <= to.balance && to.balance != from.balance, "{from:?} {to:?}");
             }
-            seen = accounts_after_transfer(&seen, &changes, by);
+            seen = accounts_after_transfer(&seen, &changes, &[by; 5]);
             assert_eq!(seen.iter().map(|it| it.balance).sum::<i64>(), 500, "{seen:?}");
             assert!(seen.iter().map(|it| it.account).eq(0..ACCOUNTS_PER_BANK), "{seen:?}");
         }
@@ -279,16 +399,17 @@ mod tests {
 
     #[test]
     fn bank_transfer_txn_is_conditional_on_the_accounts_last_seen() {
-        let from = BankAccount { account: 0, balance: 95, by: 17, revision: 8 };
+        let from = BankAccount { account: 0, balance: 95, by: 17, revision: 8, replaces: None };
+        let bank = Bank::named(&RotatingKeyPool::new(1, 1, 1), "b", 0, false);
         let changes = [AccountBeforeAndAfter { from, to: BankAccount { balance: 90, by: 20, ..from } }];
-        let sent = |by_value| serde_json::json!(transfer_txn("b", &changes, by_value));
-        let key = "b{b}0";
+        let sent = |by_value| serde_json::json!(transfer_txn(&bank, &changes, by_value));
+        let key = "b0.0{b0.0}0";
         assert_eq!(sent(false)["if"][0], serde_json::json!({ "key": key, "revision": "8" }));
         assert_eq!(sent(true)["if"][0], serde_json::json!({ "key": key, "value": "95.17" }));
         assert_eq!(sent(true)["then"][0]["put"]["value"], "90.20");
         assert_eq!(sent(true)["else"].as_array().map(Vec::len), Some(5));
-        let absent = [AccountBeforeAndAfter { from: BankAccount { revision: 0, ..from }, ..changes[0] }];
-        let sent = serde_json::json!(transfer_txn("b", &absent, true));
+        let absent = [AccountBeforeAndAfter { from: BankAccount { by: 0, revision: 0, ..from }, ..changes[0] }];
+        let sent = serde_json::json!(transfer_txn(&bank, &absent, true));
         assert_eq!(sent["if"][0], serde_json::json!({ "key": key, "exists": false }));
     }
 
@@ -299,7 +420,7 @@ mod tests {
     {"get":{"found":true,"value":"-5.18","revision":"9"}},
     {"get":{"found":true,"value":"95","revision":"9"}}, {"get":{"found":true,"value64":"_w"}}]}"#;
         let found = parse_account_reads(&serde_json::from_str(response).expect("it is an answer"));
-        let read = |account, balance, by, revision| BankAccount { account, balance, by, revision };
+        let read = |account, balance, by, revision| BankAccount { account, balance, by, revision, replaces: None };
         // Foreign data is attributed to no transfer.
         let expected =
             [read(0, 95, 17, 8), read(2, -5, 18, 9), read(3, 0, UNPARSABLE_VALUE, 9), read(4, 0, UNPARSABLE_VALUE, 0)];

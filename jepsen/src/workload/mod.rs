@@ -7,9 +7,10 @@
 //! | `counter` | increment few keys by one, and read them | each increment is counted once, and none that was refused |
 //! | `ttl` | write keys for 50 ms to 5 s, or for good, and read them in all three modes | a key expires by log time: not earlier, not later, and for ever |
 //! | `cache` | the same as in `register`, with many keys and large values, at nodes whose memory holds a part of them | a key may vanish at any time, and what is gone does not come back; else as `register` |
-//! | `bank` | move money between accounts of one slot, and read all of them at once | no money is made or lost, and each reading is of one state |
+//! | `bank` | move money between accounts of one slot or of several shards, and read all of them at once | no money is made or lost, and each reading is of one state |
 //! | `append` | append to a few lists, and read them whole | each list is linearizable |
 //! | `queue` | push to a few lists and pop from them, mostly by blocking pops; at the end drain them | each item is delivered once and in order, unless a pop had an unknown outcome |
+//! | `txn` | append to lists of any shards and read them, in transactions, scripts and single commands | all of it is strictly serializable |
 //! | `set` | add elements, each a key of its own, and list them; at the end all through every node | an element that was acknowledged is in the set, one that certainly failed is not |
 //!
 //! Values come from one counter, so each identifies its write. Each client has one request in
@@ -17,7 +18,7 @@
 //! indeterminate operation a client continues under a new process number.
 //!
 //! ```text
-//!   registers  single-key workloads                     bank, set   multi-key workloads
+//!   registers  single-key workloads                     bank, set, transactions   multi-key workloads
 //!   session    one client: its routing, and what it records
 //!   connection HTTP requests and their outcomes         redis       the same for the Redis protocol
 //! ```
@@ -43,6 +44,7 @@ mod registers;
 mod reply;
 mod session;
 mod set;
+mod transactions;
 
 use session::WorkloadClient;
 
@@ -78,6 +80,8 @@ pub(crate) enum WorkloadKind {
     Append,
     /// Queues with blocking pops.
     Queue,
+    /// Transactions and scripts on lists of several shards.
+    Txn,
 }
 
 /// What clients speak.
@@ -102,19 +106,23 @@ impl WorkloadKind {
             Self::Bank => "bank",
             Self::Append => "append",
             Self::Queue => "queue",
+            Self::Txn => "txn",
         }
     }
 
     pub(crate) fn default_protocol(self) -> WorkloadProtocol {
-        if matches!(self, Self::Append | Self::Queue) { WorkloadProtocol::Redis } else { WorkloadProtocol::Http }
+        if matches!(self, Self::Append | Self::Queue | Self::Txn) {
+            WorkloadProtocol::Redis
+        } else {
+            WorkloadProtocol::Http
+        }
     }
 
     pub(crate) fn why_unsupported(self, protocol: WorkloadProtocol) -> Option<&'static str> {
         if protocol == WorkloadProtocol::Http && self.default_protocol() == WorkloadProtocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
-        let needs_versions =
-            matches!(self, Self::Ttl | Self::Cache | Self::Bank) && protocol == WorkloadProtocol::Redis;
+        let needs_versions = matches!(self, Self::Ttl | Self::Cache) && protocol == WorkloadProtocol::Redis;
         needs_versions.then_some("it is checked by versions and log times, which answers over Redis do not name")
     }
 
@@ -143,6 +151,7 @@ impl WorkloadKind {
             Self::Counter | Self::Bank => (shards, 2000),
             // Each read puts a whole list into the history, and each unknown pop excuses a later loss in its queue.
             Self::Append | Self::Queue => (shards, 200),
+            Self::Txn => (shards.saturating_add(2), 100),
             // Leave time between writes of a key; an indeterminate one weakens later checks.
             Self::Ttl => (shards.saturating_mul(10), 150),
             Self::Register => (shards.saturating_mul(2), 1000),
@@ -161,6 +170,7 @@ impl WorkloadKind {
             match self {
                 Self::Set => clients.spawn(set::run_set_client(session)),
                 Self::Bank => clients.spawn(bank::run_bank_client(session)),
+                Self::Txn => clients.spawn(transactions::run_transaction_client(session)),
                 Self::Append | Self::Queue => clients.spawn(lists::run_list_client(session, self)),
                 Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
                     clients.spawn(registers::run_register_client(session, registers::action_weights(self)))
@@ -184,6 +194,7 @@ impl WorkloadKind {
             }
             Self::Set => set::read_whole_set(shared).await,
             Self::Bank => bank::read_all_banks(shared).await,
+            Self::Txn => transactions::read_all_lists(shared).await,
             Self::Append | Self::Queue => lists::read_all_lists(self, shared).await,
         }
     }
@@ -194,8 +205,12 @@ impl WorkloadKind {
     pub(crate) async fn delete_keys(self, shared: &WorkloadContext, client: &Client) {
         let elements = shared.values.load(Ordering::Relaxed);
         let keys = if self == Self::Set { elements } else { shared.keys.total_keys_issued() };
-        for key in (0..keys).map(|number| shared.key_name(number)) {
-            let keys = if self == Self::Bank { bank::account_keys(&key) } else { vec![key] };
+        for number in 0..keys {
+            let keys = if self == Self::Bank {
+                bank::Bank::new(shared, number).accounts
+            } else {
+                vec![shared.key_name(number)]
+            };
             for key in keys {
                 // What is left is named like the run, and harmless.
                 drop(client.delete(key.as_bytes(), &Condition::Always).await);
@@ -228,6 +243,8 @@ pub(crate) struct WorkloadContext {
     value_bytes: usize,
     /// Whether each client stays with one node, and waits out an election.
     is_patient: bool,
+    /// Whether the workload is all about requests across shards, so that no client routes to leaders itself.
+    always_spans_shards: bool,
     keys: RotatingKeyPool,
 }
 
@@ -253,6 +270,7 @@ impl WorkloadContext {
             values: AtomicU64::new(1),
             value_bytes: 0,
             is_patient: false,
+            always_spans_shards: false,
             keys,
         }
     }
@@ -263,7 +281,9 @@ impl WorkloadContext {
         protocol: WorkloadProtocol,
         token: Option<Token>,
     ) -> Self {
-        Self { protocol, token, value_bytes: workload.value_bytes_min(), ..self }
+        let always_spans_shards =
+            protocol == WorkloadProtocol::Redis && matches!(workload, WorkloadKind::Bank | WorkloadKind::Txn);
+        Self { protocol, token, always_spans_shards, value_bytes: workload.value_bytes_min(), ..self }
     }
 
     pub(crate) fn with_patience(self, is_patient: bool) -> Self {

@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
+use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ListStep, ReadMode};
 use crate::workload::reply::{
     LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
     WritePrecondition, parse_value,
@@ -33,6 +33,35 @@ use crate::workload::reply::{
 const NOT_APPLIED_PREFIXES: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
 /// How long a pop blocks, in seconds: well within the shortest timeout of a client.
 const BLOCK_SECONDS: &str = "0.05";
+/// Takes pairs of a list and an item to append; without an item it reads the list.
+const LIST_STEPS_SCRIPT: &str = "local replies = {} for i = 1, #ARGV, 2 do replies[#replies + 1] = \
+    ARGV[i + 1] == '' and redis.call('LRANGE', ARGV[i], 0, -1) or redis.call('RPUSH', ARGV[i], ARGV[i + 1]) \
+    end return replies";
+/// Takes triples of a key, its old value and its new one, then keys to return if any old value differs.
+const SWAP_SCRIPT: &str = "local last = 1 + 3 * ARGV[1] for i = 2, last, 3 do \
+    if (redis.call('GET', ARGV[i]) or '') ~= ARGV[i + 1] then return redis.call('MGET', unpack(ARGV, last + 1)) end \
+    end for i = 2, last, 3 do redis.call('SET', ARGV[i], ARGV[i + 2]) end return redis.status_reply('OK')";
+
+/// How the steps of a transaction are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ListStepsForm {
+    /// A single step, by itself.
+    Command,
+    Multi,
+    /// A script that declares only the keys of so many first steps.
+    Script {
+        declared_keys: usize,
+    },
+}
+
+/// A write that depends on its key's value.
+#[derive(Debug)]
+pub(super) struct ValueSwap<'a> {
+    pub(super) key: &'a str,
+    /// Empty: there is no such key.
+    pub(super) old: String,
+    pub(super) new: String,
+}
 
 /// A connection to one node, made when it is needed.
 #[derive(Debug)]
@@ -59,11 +88,92 @@ impl WorkloadRedisConnection {
 
     /// Reads keys, which may be of several shards.
     pub(super) async fn mget(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
+        let values = self.mget_texts(keys).await?;
+        Ok(values.into_iter().map(|value| value.map(|text| parse_value(text.as_bytes()))).collect())
+    }
+
+    pub(super) async fn mget_texts(&mut self, keys: &[String]) -> Result<Vec<Option<String>>, WorkloadOpFailure> {
         let command: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
         let [values] = self.send_pipeline([&command]).await?;
-        let OwnedFrame::Array(values) = values else { return Err(classify_error_reply(values)) };
-        let saw = values.into_iter().map(|value| Ok(parse_observed_value(value)?.map(|saw| saw.value)));
-        saw.collect()
+        parse_texts(values)
+    }
+
+    /// Makes all swaps or none, with `WATCH` and `MSET`.
+    pub(super) async fn swap_watched(&mut self, swaps: &[ValueSwap<'_>]) -> Result<(), WorkloadOpFailure> {
+        let refused = |failure| WorkloadOpFailure { kind: HistoryEventType::Fail, ..failure };
+        let with_keys = |name| std::iter::once(name).chain(swaps.iter().map(|it| it.key)).collect::<Vec<_>>();
+        let asked = self.send_pipeline([&["UNWATCH"], &with_keys("WATCH"), &with_keys("MGET")]).await;
+        let [_, watched, values] = asked.map_err(refused)?;
+        let values = expect_ok(watched).and_then(|()| parse_texts(values)).map_err(refused)?;
+        if !values.iter().map(|it| it.as_deref().unwrap_or_default()).eq(swaps.iter().map(|it| &it.old)) {
+            return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "a key is not as it was seen".to_owned()));
+        }
+        let command: Vec<_> = std::iter::once("MSET").chain(swaps.iter().flat_map(|it| [it.key, &it.new])).collect();
+        expect_ok(self.exec_in_transaction(&command).await?)
+    }
+
+    /// Makes all swaps in a script that declares no key, or else returns the values of `otherwise`.
+    pub(super) async fn swap_by_script(
+        &mut self,
+        swaps: &[ValueSwap<'_>],
+        otherwise: &[String],
+    ) -> Result<Option<Vec<Option<String>>>, WorkloadOpFailure> {
+        let count = swaps.len().to_string();
+        let mut command = vec!["EVAL", SWAP_SCRIPT, "0", &count];
+        command.extend(swaps.iter().flat_map(|it| [it.key, &it.old, &it.new]));
+        command.extend(otherwise.iter().map(String::as_str));
+        let [reply] = self.send_pipeline([&command]).await?;
+        if matches!(reply, OwnedFrame::Array(_)) {
+            parse_texts(reply).map(Some)
+        } else {
+            expect_ok(reply).map(|()| None)
+        }
+    }
+
+    /// Runs steps atomically, each on its key.
+    pub(super) async fn run_list_steps(
+        &mut self,
+        form: ListStepsForm,
+        keys: &[String],
+        mut steps: Vec<ListStep>,
+    ) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
+        let item =
+            |step: &ListStep| if let ListStep::Append { item, .. } = step { item.to_string() } else { String::new() };
+        let items: Vec<_> = steps.iter().map(item).collect();
+        let pairs = keys.iter().zip(&items).map(|(key, item)| [key.as_str(), item.as_str()]);
+        let commands = pairs.clone().map(|[key, item]| match item {
+            "" => encode_command(&["LRANGE", key, "0", "-1"]),
+            _ => encode_command(&["RPUSH", key, item]),
+        });
+        let request = match form {
+            ListStepsForm::Command => commands.collect(),
+            ListStepsForm::Multi => {
+                [encode_command(&["MULTI"])].into_iter().chain(commands).chain([encode_command(&["EXEC"])]).collect()
+            }
+            ListStepsForm::Script { declared_keys } => {
+                let count = declared_keys.to_string();
+                let mut command = vec!["EVAL", LIST_STEPS_SCRIPT, &count];
+                command.extend(keys[..declared_keys].iter().map(String::as_str).chain(pairs.flatten()));
+                vec![encode_command(&command)]
+            }
+        };
+        let replies = match self.send_encoded(&request).await?.pop().expect("each command has a reply") {
+            reply if form == ListStepsForm::Command => vec![reply],
+            OwnedFrame::Array(replies) if replies.len() == steps.len() => replies,
+            other => return Err(classify_error_reply(other)),
+        };
+        for (step, reply) in steps.iter_mut().zip(replies) {
+            match (step, reply) {
+                (ListStep::Append { length, .. }, OwnedFrame::Integer(len)) => {
+                    *length = Some(usize::try_from(len).unwrap_or_default());
+                }
+                (ListStep::Read { items, .. }, reply) => *items = Some(parse_items(reply)?),
+                (_, other) => return Err(classify_error_reply(other)),
+            }
+        }
+        let mut success = self.success_with(HistoryValue::Null);
+        success.payload.steps = steps;
+        Ok(success)
     }
 
     pub(super) async fn set(
@@ -117,9 +227,7 @@ impl WorkloadRedisConnection {
 
     pub(super) async fn read_list(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [items] = self.send_pipeline([&["LRANGE", key, "0", "-1"]]).await?;
-        let OwnedFrame::Array(items) = items else { return Err(classify_error_reply(items)) };
-        let items = items.into_iter().map(|it| Ok(parse_observed_value(it)?.map_or(UNPARSABLE_VALUE, |saw| saw.value)));
-        Ok(self.success_with(HistoryValue::Many(items.collect::<Result<_, WorkloadOpFailure>>()?)))
+        Ok(self.success_with(HistoryValue::Many(parse_items(items)?)))
     }
 
     pub(super) async fn pop(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
@@ -175,6 +283,11 @@ impl WorkloadRedisConnection {
         &mut self,
         commands: [&[&str]; COUNT],
     ) -> Result<[OwnedFrame; COUNT], WorkloadOpFailure> {
+        let replies = self.send_encoded(&commands.map(encode_command)).await?;
+        Ok(replies.try_into().expect("there are as many as commands"))
+    }
+
+    async fn send_encoded(&mut self, commands: &[String]) -> Result<Vec<OwnedFrame>, WorkloadOpFailure> {
         let deadline = Instant::now() + self.timeout;
         let mut stream = match self.stream.take().filter(is_still_open) {
             Some(stream) => stream,
@@ -186,11 +299,11 @@ impl WorkloadRedisConnection {
                 Err(_) => return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "not sent: timeout".to_owned())),
             },
         };
-        let request: String = commands.into_iter().map(encode_command).collect();
-        let why = match timeout_at(deadline, send_and_read_replies(&mut stream, &request, COUNT)).await {
+        let request = commands.concat();
+        let why = match timeout_at(deadline, send_and_read_replies(&mut stream, &request, commands.len())).await {
             Ok(Ok(replies)) => {
                 self.stream = Some(stream);
-                return Ok(replies.try_into().expect("there are as many as commands"));
+                return Ok(replies);
             }
             Ok(Err(error)) => error.kind().to_string(),
             Err(_) => "timeout".to_owned(),
@@ -212,6 +325,22 @@ fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValueWithEta
         return Ok(Some(ObservedValueWithEtag { value: parse_value(bytes), etag: String::new(), revision: None }));
     }
     if reply == OwnedFrame::Null { Ok(None) } else { Err(classify_error_reply(reply)) }
+}
+
+fn parse_items(reply: OwnedFrame) -> Result<Vec<u64>, WorkloadOpFailure> {
+    let OwnedFrame::Array(items) = reply else { return Err(classify_error_reply(reply)) };
+    items.into_iter().map(|it| Ok(parse_observed_value(it)?.map_or(UNPARSABLE_VALUE, |saw| saw.value))).collect()
+}
+
+fn parse_texts(reply: OwnedFrame) -> Result<Vec<Option<String>>, WorkloadOpFailure> {
+    let OwnedFrame::Array(values) = reply else { return Err(classify_error_reply(reply)) };
+    let text = |value| {
+        if let OwnedFrame::BulkString(bytes) = &value {
+            return Ok(Some(String::from_utf8_lossy(bytes).into_owned()));
+        }
+        if value == OwnedFrame::Null { Ok(None) } else { Err(classify_error_reply(value)) }
+    };
+    values.into_iter().map(text).collect()
 }
 
 fn expect_ok(reply: OwnedFrame) -> Result<(), WorkloadOpFailure> {

@@ -57,7 +57,7 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
             (Read(Lease), 20),
             (Read(Stale), 20),
         ],
-        WorkloadKind::Set | WorkloadKind::Bank | WorkloadKind::Append | WorkloadKind::Queue => &[],
+        WorkloadKind::Set | WorkloadKind::Bank | WorkloadKind::Append | WorkloadKind::Queue | WorkloadKind::Txn => &[],
     }
 }
 

@@ -57,6 +57,7 @@ impl WorkloadClient {
             1 => WorkloadNodeChoice::Fixed(number / 3 % shared.machines.len()),
             // Where one node is known there is no choice.
             _ if shared.machines.len() < 2 => WorkloadNodeChoice::Any,
+            _ if shared.always_spans_shards => WorkloadNodeChoice::Any,
             _ => WorkloadNodeChoice::Leader(BTreeMap::new()),
         };
         let timeout = Duration::from_millis(TIMEOUTS_MS[number % TIMEOUTS_MS.len()]);
@@ -93,11 +94,20 @@ impl WorkloadClient {
 
     /// Returns whether it may list keys, which needs forwarding because a page spans all shards.
     pub(super) fn may_list_keys(&self) -> bool {
-        !matches!(self.route, WorkloadNodeChoice::Leader(_)) && self.shared.protocol == WorkloadProtocol::Http
+        self.may_span_shards() && self.shared.protocol == WorkloadProtocol::Http
+    }
+
+    /// Returns whether a request may have keys of several shards: not if the client routes to leaders itself.
+    pub(super) fn may_span_shards(&self) -> bool {
+        !matches!(self.route, WorkloadNodeChoice::Leader(_))
+    }
+
+    pub(super) fn choose_key_number(&mut self) -> u64 {
+        self.shared.keys.pick_key_and_rotate_if_used_up(self.random.random())
     }
 
     pub(super) fn choose_key(&mut self) -> String {
-        let number = self.shared.keys.pick_key_and_rotate_if_used_up(self.random.random());
+        let number = self.choose_key_number();
         self.shared.key_name(number)
     }
 

@@ -226,3 +226,48 @@ fn bank_checker_rejects_an_ok_transfer_without_a_version() {
     let bare = bare.event(&format!("\"process\":1,\"type\":\"ok\",{},\"shard\":1", transfer_json(2)));
     read_balances(bare, 1, &OPENED).assert_verdict("bank", "invalid", "nothing tells its version");
 }
+
+/// A transfer across shards. The last number of each account is the transfer that it replaces.
+fn spread_transfer(script: HistoryBuilder, by: u64, asked: &[AccountTuple], end: &str) -> HistoryBuilder {
+    let asked = accounts_json(asked).replace(r#""revision""#, r#""revision":0,"replaces""#);
+    let both = format!(r#""process":{},{}"#, 10 + by, transfer_json(by));
+    script.event(&format!(r#"{both},"type":"invoke",{asked}"#)).event(&format!("{both},{end}"))
+}
+
+const DONE: &str = r#""type":"ok""#;
+const UNKNOWN: &str = r#""type":"info""#;
+
+fn spread_bank(end_of_second: &str) -> HistoryBuilder {
+    spread_transfer(spread_transfer(new_history(), 1, &OPEN, DONE), 2, &ASKED, end_of_second)
+}
+
+#[test]
+fn bank_checker_orders_transfers_across_shards_without_their_versions() {
+    let read = |script, seen: &[AccountTuple]| read_balances(script, 0, seen);
+    read(spread_bank(DONE), &[(0, 6, 2, 70), (1, 14, 2, 3), (2, 10, 1, 0)]).assert_verdict("bank", "valid", "");
+    read(read(spread_bank(UNKNOWN), &OPENED), &MOVED).assert_verdict("bank", "valid", "");
+    spread_bank(DONE).assert_verdict("bank", "unknown", "not read after the last");
+    read(spread_bank(DONE), &[MOVED[0], OPENED[1], OPENED[2]]).assert_verdict("bank", "invalid", "26 together");
+    read(spread_bank(DONE), &OPENED).assert_verdict("bank", "invalid", "T1 -real time-> T2 -rw(account ");
+    read(spread_bank(DONE), &[]).assert_verdict("bank", "invalid", "a cycle");
+    read(read(spread_bank(UNKNOWN), &MOVED), &OPENED).assert_verdict("bank", "invalid", "a cycle");
+    let again = [(0, 9, 3, 1), (1, 11, 3, 1)];
+    let lost = spread_transfer(spread_bank(DONE), 3, &again, DONE);
+    read(lost, &[again[0], again[1], OPENED[2]]).assert_verdict("bank", "invalid", "a lost update");
+    let refused = |seen: &[AccountTuple]| {
+        spread_transfer(spread_bank(UNKNOWN), 3, &again, &format!(r#""type":"fail",{}"#, accounts_json(seen)))
+    };
+    refused(&MOVED).assert_verdict("bank", "valid", "");
+    refused(&OPENED).assert_verdict("bank", "invalid", "although all is as it counts on");
+}
+
+#[test]
+fn bank_checker_rejects_a_torn_read_across_shards_that_adds_up() {
+    // Transfer 3 undoes transfer 2.
+    let back = [(0, 10, 3, 2), (1, 10, 3, 2)];
+    let script = spread_transfer(spread_bank(UNKNOWN), 3, &back, UNKNOWN);
+    let script = script.event(r#""process":2,"type":"invoke","f":"balances","key":"b""#);
+    let torn = accounts_json(&[OPENED[0], back[1], OPENED[2]]);
+    let script = read_balances(script, 0, &MOVED).event(&format!(r#""process":2,"type":"ok","f":"balances",{torn}"#));
+    script.assert_verdict("bank", "invalid", "-wr(account 1)-> T3 -rw(account 0)-> T1");
+}

@@ -5,3 +5,4 @@ mod banks;
 mod histories;
 mod lists;
 mod registers;
+mod transactions;

@@ -1,0 +1,78 @@
+//! The `txn` workload: transactions that append to lists of any shards and read them, over the Redis protocol.
+//!
+//! Commands on one key run beside them, because those bypass the coordinator and must respect its locks.
+
+use std::sync::Arc;
+
+use rand::RngExt;
+use tokio::task::JoinSet;
+
+use crate::history::{HistoryEventPayload, JepsenOpFunction, ListStep, ReadMode};
+use crate::workload::redis::ListStepsForm;
+use crate::workload::session::WorkloadClient;
+use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext};
+
+const STEPS_MAX: usize = 4;
+/// How many lists one final read covers.
+const FINAL_READ_LISTS: usize = 16;
+
+/// In percent.
+const FORM_WEIGHTS: [(ListStepsForm, u32); 4] = [
+    (ListStepsForm::Command, 40),
+    (ListStepsForm::Multi, 30),
+    (ListStepsForm::Script { declared_keys: 0 }, 10),
+    (ListStepsForm::Script { declared_keys: 1 }, 20),
+];
+
+pub(super) async fn run_transaction_client(mut session: WorkloadClient) {
+    while !session.shared.is_stopped() {
+        let form = session.pick_action(&FORM_WEIGHTS);
+        let count = if form == ListStepsForm::Command { 1 } else { session.random.random_range(2..=STEPS_MAX) };
+        // Transactions that only read are not logged, so they take another path.
+        let may_append = session.random.random_bool(0.75);
+        let step = |_| {
+            let list = session.choose_key_number();
+            if may_append && session.random.random_bool(0.6) {
+                ListStep::Append { list, item: session.shared.next_unique_value(), length: None }
+            } else {
+                ListStep::Read { list, items: None }
+            }
+        };
+        let steps = (0..count).map(step).collect();
+        session.run_list_steps(form, steps).await;
+    }
+}
+
+/// Reads every list through every node.
+pub(super) async fn read_all_lists(shared: &Arc<WorkloadContext>) {
+    let mut readers = JoinSet::new();
+    for machine in shared.member_indexes() {
+        let mut session = WorkloadClient::patient(shared, 0, machine);
+        readers.spawn(async move {
+            let lists = 0..session.shared.keys.total_keys_issued();
+            let reads: Vec<_> = lists.map(|list| ListStep::Read { list, items: None }).collect();
+            for steps in reads.chunks(FINAL_READ_LISTS) {
+                for _ in 0..FINAL_READ_ATTEMPTS {
+                    if session.run_list_steps(ListStepsForm::Multi, steps.to_vec()).await {
+                        break;
+                    }
+                }
+            }
+        });
+    }
+    readers.join_all().await;
+}
+
+impl WorkloadClient {
+    /// Performs and records one transaction. Returns whether it succeeded.
+    async fn run_list_steps(&mut self, form: ListStepsForm, steps: Vec<ListStep>) -> bool {
+        let keys: Vec<_> = steps.iter().map(|step| self.shared.key_name(step.list())).collect();
+        let mutates = steps.iter().any(|step| matches!(step, ListStep::Append { .. }));
+        let mode = (!mutates).then_some(ReadMode::Linearizable);
+        let asked = HistoryEventPayload { mode, steps: steps.clone(), ..HistoryEventPayload::default() };
+        let (machine, begun) =
+            self.pick_node_and_record_invoke(self.build_invocation(JepsenOpFunction::Txn, "", asked));
+        let reply = self.connection(machine).redis_connection().run_list_steps(form, &keys, steps).await;
+        self.complete_operation(begun, &keys[0], reply, mutates).await.is_ok()
+    }
+}
