@@ -1,15 +1,16 @@
 //! How long it takes to check a million operations: `cargo bench -p steadfast-jepsen`.
 //!
 //! Simulates a correct cluster with concurrent clients and indeterminate writes. The history is
-//! checked with revisions (witness) and without (zones). An argument overrides the number of
-//! operations.
+//! checked with revisions (witness) and without (zones). So is one of transactions on lists. An
+//! argument overrides the number of operations.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use steadfast_jepsen::checker::{CheckerSettings, CheckerVerdict, CheckerVerdictWithEvidence, check_history};
 use steadfast_jepsen::history::{
     HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, InvokeCompletionPairer,
-    JepsenOpFunction, ObservedTermAndLeader, OperationHistory,
+    JepsenOpFunction, ListStep, ObservedTermAndLeader, OperationHistory,
 };
 
 const OPERATIONS: u64 = 1_000_000;
@@ -80,13 +81,39 @@ fn simulate_history(count: u64, claims: bool) -> OperationHistory {
     pairing.finish()
 }
 
+/// Simulates `count` transactions, each of which appends to one list and reads it and another. Those of a round overlap.
+fn simulate_transactions(count: u64) -> OperationHistory {
+    let (mut pairing, mut index) = (InvokeCompletionPairer::default(), 0);
+    let mut lists = BTreeMap::<u64, Vec<u64>>::new();
+    let mut add = |process, kind, steps| {
+        let answer = HistoryEventPayload { steps, ..HistoryEventPayload::default() };
+        let event = make_event(index, process, kind, (JepsenOpFunction::Txn, 0), answer);
+        pairing.add_event(HistoryEvent { key: None, ..event }).expect("events alternate");
+        index += 1;
+    };
+    for round in 0..count / CLIENTS {
+        let mut ends = Vec::new();
+        for process in 0..CLIENTS {
+            let (item, [list, other]) = (round * CLIENTS + process, [7, 3].map(|it| round / 8 * 8 + process / it % 8));
+            let append = ListStep::Append { list, item, length: None };
+            let asked = [list, other].map(|list| ListStep::Read { list, items: None });
+            add(process, HistoryEventType::Invoke, [append.clone()].into_iter().chain(asked).collect());
+            lists.entry(list).or_default().push(item);
+            let read = |list| ListStep::Read { list, items: Some(lists.get(&list).cloned().unwrap_or_default()) };
+            ends.push((process, vec![append, read(list), read(other)]));
+        }
+        ends.into_iter().for_each(|(process, steps)| add(process, HistoryEventType::Ok, steps));
+    }
+    pairing.finish()
+}
+
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
 #[expect(clippy::print_stdout, reason = "a benchmark tells its results")]
 fn main() {
     // Cargo adds `--bench`.
     let count = std::env::args().find_map(|arg| arg.parse().ok()).unwrap_or(OPERATIONS);
-    for (how, claims) in [("by witness", true), ("by zones", false)] {
-        let history = simulate_history(count, claims);
+    for (how, claims) in [("by witness", Some(true)), ("by zones", Some(false)), ("by dependencies", None)] {
+        let history = claims.map_or_else(|| simulate_transactions(count), |claims| simulate_history(count, claims));
         let began = Instant::now();
         let results = check_history(&history, &CheckerSettings::default());
         let took = began.elapsed();

@@ -27,7 +27,7 @@
 use std::collections::BTreeSet;
 
 use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, FaultTarget, PartitionShape, ScheduledFault};
-use crate::workload::WorkloadKind;
+use crate::workload::{WorkloadKind, WorkloadProtocol};
 
 use FaultKind::{
     DamagedLog, Kill, OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
@@ -62,6 +62,8 @@ pub(crate) struct MutantScenario {
     pub(crate) mutant: &'static str,
     pub(crate) expected: MutantExpectation,
     pub(crate) workload: WorkloadKind,
+    /// `None`: the workload's default.
+    pub(crate) protocol: Option<WorkloadProtocol>,
     pub(crate) faults: MutantFaults,
     pub(crate) duration_s: u64,
     pub(crate) shards: u32,
@@ -78,7 +80,18 @@ const fn mutant_scenario(
 ) -> MutantScenario {
     let expected = MutantExpectation::Caught(by);
     let (duration_s, shards, clients) = (10, 3, DEFAULT_CLIENTS);
-    MutantScenario { mutant, expected, workload, faults, duration_s, shards, clients, settings: &[], failover: false }
+    MutantScenario {
+        mutant,
+        expected,
+        workload,
+        protocol: None,
+        faults,
+        duration_s,
+        shards,
+        clients,
+        settings: &[],
+        failover: false,
+    }
 }
 
 impl MutantScenario {
@@ -223,14 +236,18 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
     )
     .with_duration_s(14),
     mutant_scenario("prepare-locks-nothing", "txn", Txn, COORDINATOR_KILLED),
-    mutant_scenario("reads-not-prepared", "txn", Txn, COORDINATOR_STALLS).with_duration_s(20),
     mutant_scenario("commit-without-votes", "txn", Txn, COORDINATOR_STALLS),
-    mutant_scenario("prepared-gives-up", "txn", Txn, COORDINATOR_KILLED),
-    mutant_scenario("unconfirmed-release", "txn", Txn, COORDINATOR_STALLS).with_duration_s(20),
-    mutant_scenario("unverified-multi-read", "bank", Bank, COORDINATOR_KILLED),
+    mutant_scenario("prepared-gives-up", "txn", Txn, COORDINATOR_STALLS),
+    // Over HTTP the reply gives it away, by naming a weaker consistency.
+    MutantScenario {
+        protocol: Some(WorkloadProtocol::Redis),
+        ..mutant_scenario("unverified-multi-read", "bank", Bank, COORDINATOR_KILLED)
+    },
 ];
 
-/// Mutants that clients do not see, why not, and the test that fails for them: under
+const LAPSED_HOLD_IS_RARE: &str = "it needs a delay between two holds of one batch, which no fault here can aim at";
+
+/// Mutants that the harness's clients do not see, why not, and the test that fails for them: under
 /// `STEADFAST_MUTANT=NAME cargo test -p steadfast-raft --features mutants TEST`.
 pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     (
@@ -243,6 +260,8 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
         "no slot moves yet, so no request comes to a shard that does not own its slot",
         "local_read_of_an_unowned_slot_fails_with_not_owner",
     ),
+    ("reads-not-prepared", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
+    ("unconfirmed-release", LAPSED_HOLD_IS_RARE, "a_batch_runs_again_if_one_hold_lapses_before_the_next"),
 ];
 
 pub fn mutant_names() -> BTreeSet<&'static str> {

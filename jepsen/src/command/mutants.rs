@@ -70,6 +70,7 @@ impl MutantScenario {
         let named = mutant.then_some((MUTANT_ENV_VAR, self.mutant));
         let environment = self.settings.iter().copied().chain(named);
         TestRunOptions {
+            protocol: self.protocol.unwrap_or(self.workload.default_protocol()),
             nemeses: schedule.fault_kinds(),
             nodes: NODES,
             shards: self.shards,

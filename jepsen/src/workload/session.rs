@@ -20,6 +20,8 @@ use crate::workload::{JepsenNodeEndpoints, WorkloadContext, WorkloadProtocol, re
 
 /// Timeouts of requests. Clients take them in turn.
 const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
+/// Requests across shards get so many times as long: they wait for the batch before theirs, then commit in three steps.
+const SPANNING_TIMEOUT_FACTOR: u64 = 3;
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(10);
 /// One in this many requests for a non-member is really sent: it must serve nothing.
 const NON_MEMBER_ONE_IN: u32 = 50;
@@ -60,7 +62,8 @@ impl WorkloadClient {
             _ if shared.always_spans_shards => WorkloadNodeChoice::Any,
             _ => WorkloadNodeChoice::Leader(BTreeMap::new()),
         };
-        let timeout = Duration::from_millis(TIMEOUTS_MS[number % TIMEOUTS_MS.len()]);
+        let factor = if shared.always_spans_shards { SPANNING_TIMEOUT_FACTOR } else { 1 };
+        let timeout = Duration::from_millis(factor * TIMEOUTS_MS[number % TIMEOUTS_MS.len()]);
         Self::with_route(shared, number, route, timeout)
     }
 

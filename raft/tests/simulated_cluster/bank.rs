@@ -96,7 +96,7 @@ impl BankClient {
             if let Some(process) = self.machines[machine].process() {
                 self.send_and_record(process, command, counts, timeout).await;
             }
-            sleep(Duration::from_millis(self.random.random_range(1..120))).await;
+            sleep(Duration::from_millis(self.random.random_range(1..240))).await;
         }
     }
 

@@ -19,6 +19,7 @@ use super::machine::{FaultyNetwork, LogTimeTracker};
 use crate::bank::{BankClient, SimBankHistory, TELLERS};
 use crate::client::{CLIENTS, KEYS, SimClient};
 use crate::history::{HistoryRecord, SimHistory, SimReadFreshness, SimRequest};
+use crate::ledger::{ClerkRole, SimLedger};
 use crate::lock_ignoring_poison;
 use crate::machine::{SimMachine, machine_of_node, peer_address};
 use crate::trace::{FinishedTrace, SimTrace};
@@ -35,6 +36,8 @@ const REPLICAS: u32 = 3;
 const EVICTS_EVERY: u64 = 3;
 /// Bytes that each of them may hold: about half of what clients write.
 const MEMORY_BYTES_MAX: u64 = 12_000;
+/// Longest pause of the clerk that runs throughout, in milliseconds.
+const CLERK_PAUSE_MS_MAX: u64 = 200;
 /// How often the cluster is polled.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -45,6 +48,7 @@ pub(crate) struct SimCluster {
     pub(crate) history: Arc<SimHistory>,
     pub(crate) keys: Arc<SimKeyNames>,
     pub(crate) bank: Arc<SimBankHistory>,
+    pub(crate) ledger: Arc<SimLedger>,
     seed: u64,
     /// How many machines bootstrap the cluster. The others are spares that can join.
     founders: usize,
@@ -80,17 +84,19 @@ impl SimCluster {
         let founders = if random.random_bool(0.25) { 5 } else { 3 };
         let count = founders + spares;
         let shards = random.random_range(1..=SHARDS_MAX);
-        let machines: Vec<_> = (0..count)
+        let machines: Arc<[_]> = (0..count)
             .map(|index| SimMachine::new((index, count), random.random(), &network, &trace, &settings))
             .collect();
-        for machine in &machines {
+        for machine in machines.iter() {
             machine.clock.skew_ms.store(random.random_range(-5_000..5_000), Ordering::Relaxed);
         }
+        let (history, keys) = (Arc::new(SimHistory::new(&trace)), Arc::new(SimKeyNames::new(shards)));
         Self {
-            machines: machines.into(),
+            ledger: Arc::new(SimLedger::new(&machines, &history, &keys)),
+            machines,
             network,
-            history: Arc::new(SimHistory::new(&trace)),
-            keys: Arc::new(SimKeyNames::new(shards)),
+            history,
+            keys,
             bank: Arc::default(),
             seed,
             founders,
@@ -147,6 +153,11 @@ impl SimCluster {
         let now_ms = self.history.now_ms();
         let timekeeping = lock_ignoring_poison(&self.timekeeping);
         timekeeping.iter().map(|(&shard, it)| (shard, it.unguaranteed_intervals(now_ms))).collect()
+    }
+
+    /// `None`: its nodes have enough memory.
+    pub(crate) fn has_evicted(&self) -> Option<bool> {
+        self.evicts.then(|| 0 < self.evicted.load(Ordering::Relaxed))
     }
 
     pub(crate) fn snapshot_count(&self) -> usize {
@@ -209,7 +220,9 @@ impl SimCluster {
             let teller = BankClient::new(who, &self.machines, &self.history, &self.bank);
             runtime::spawn(teller.run(Arc::clone(&self.stop)))
         };
-        (0..CLIENTS).map(client).chain((0..TELLERS).map(teller)).collect()
+        let (ledger, stop) = (Arc::clone(&self.ledger), Arc::clone(&self.stop));
+        let clerk = runtime::spawn(ledger.run_clerk(self.seed, ClerkRole::Any, CLERK_PAUSE_MS_MAX, stop));
+        (0..CLIENTS).map(client).chain((0..TELLERS).map(teller)).chain([clerk]).collect()
     }
 
     /// Returns one more client. Those of [`SimCluster::start_clients`] are the first.
@@ -296,6 +309,12 @@ impl SimCluster {
         client.send_and_record(process, key, ask, Duration::from_secs(2)).await
     }
 
+    pub(crate) async fn check_nothing_is_prepared(&self, machine: &SimMachine) {
+        if !self.ledger.is_readable_at(machine).await {
+            self.report_violation(format!("m{} cannot read all accounts with all well", machine.index + 1));
+        }
+    }
+
     pub(crate) async fn stop_clients(&self, clients: Vec<runtime::Task<()>>) {
         self.stop.store(true, Ordering::Relaxed);
         for client in clients {
@@ -310,6 +329,7 @@ impl SimCluster {
         self.stop_clients(clients).await;
         let mut client = self.new_client();
         for machine in self.machines.iter() {
+            self.check_nothing_is_prepared(machine).await;
             for key in 0..KEYS {
                 if !self.try_read_key(&mut client, machine, key).await {
                     let m = machine.index + 1;
@@ -318,9 +338,6 @@ impl SimCluster {
             }
         }
         self.check_single_cluster();
-        if self.evicts && self.evicted.load(Ordering::Relaxed) == 0 {
-            self.report_violation("nothing was evicted".into());
-        }
         if timeout(SETTLE_TIMEOUT, self.wait_for_convergence()).await.is_err() {
             self.report_violation("the replicas do not become equal".into());
         }

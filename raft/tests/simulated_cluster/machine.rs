@@ -407,6 +407,10 @@ impl FaultyNetwork {
         Self { fabric, links: Mutex::new(links) }
     }
 
+    pub(crate) fn make_fast(&self) {
+        self.fabric.set_latency(Duration::ZERO, Duration::from_millis(1));
+    }
+
     fn lock_links(&self) -> MutexGuard<'_, NetworkLinkFaults> {
         lock_ignoring_poison(&self.links)
     }

@@ -10,9 +10,9 @@
 //! ```
 //!
 //! Time is tokio's, paused; one thread runs everything; all randomness comes from one seed. Histories are checked in
-//! [`checks`], transactions and counters in [`bank`], the cluster in [`cluster`] and [`leaders`]. A run bootstraps its
-//! cluster while nodes die, goes through [`faults`], heals everything, and must then serve every key at every node,
-//! with equal replicas and, on some seeds, stable leadership.
+//! [`checks`], transactions and counters in [`bank`], those across shards in [`ledger`], the cluster in [`cluster`] and
+//! [`leaders`]. A run bootstraps its cluster while nodes die, goes through [`faults`], heals everything, and must then
+//! serve every key at every node, with equal replicas and, on some seeds, stable leadership.
 //!
 //! Random requests rarely hit the few milliseconds in which a broken guarantee would give a wrong reply. So every fifth
 //! fault is a trap, which targets one guarantee and sends [`probes`] where it would break. Not simulated: clocks of
@@ -35,6 +35,7 @@ mod cluster;
 mod faults;
 mod history;
 mod leaders;
+mod ledger;
 mod machine;
 mod membership;
 mod probes;
@@ -74,6 +75,7 @@ struct SimRunResult {
     problems: Vec<String>,
     /// Snapshots on all disks at the end.
     snapshots: usize,
+    has_evicted: Option<bool>,
     traced: FinishedTrace,
 }
 
@@ -140,11 +142,12 @@ async fn simulate(seed: u64, keeps: bool) -> SimRunResult {
         cluster.evicts,
     ));
     problems.extend(cluster.bank.find_violations());
+    problems.extend(cluster.ledger.find_violations());
     if count_replies(&records) < ANSWERS_MIN {
         problems.push("hardly anything was answered".into());
     }
     let (notes, snapshots, traced) = (cluster.notes(), cluster.snapshot_count(), cluster.finish_trace());
-    SimRunResult { notes, records, problems, snapshots, traced }
+    SimRunResult { notes, records, problems, snapshots, has_evicted: cluster.has_evicted(), traced }
 }
 
 fn count_replies(records: &[HistoryRecord]) -> usize {
@@ -183,6 +186,7 @@ struct SimRunSummary {
     seed: u64,
     has_problems: bool,
     snapshots: usize,
+    has_evicted: Option<bool>,
     hash: u64,
 }
 
@@ -199,7 +203,13 @@ fn run_remaining_seeds(seeds: &Mutex<Vec<u64>>, is_alone: bool) -> Vec<SimRunSum
         if let Some(directory) = &traces {
             trace::save_trace(directory, seed, &run.traced);
         }
-        all.push(SimRunSummary { seed, has_problems, snapshots: run.snapshots, hash: run.traced.hash });
+        all.push(SimRunSummary {
+            seed,
+            has_problems,
+            snapshots: run.snapshots,
+            has_evicted: run.has_evicted,
+            hash: run.traced.hash,
+        });
     }
     all
 }
@@ -221,6 +231,8 @@ fn no_acknowledged_write_is_lost() {
     let failed: Vec<_> = runs.iter().filter(|run| run.has_problems).map(|run| run.seed).collect();
     assert!(failed.is_empty(), "seeds with problems: {failed:?}; each says how to repeat it");
     assert!(is_alone || runs.iter().any(|run| 0 < run.snapshots), "the logs never turned over");
+    // Not each seed: a short run may never fill its nodes.
+    assert!(is_alone || runs.iter().filter_map(|run| run.has_evicted).max() != Some(false), "nothing was evicted");
     let hashes: BTreeSet<_> = runs.iter().map(|run| run.hash).collect();
     assert_eq!(hashes.len(), runs.len(), "another seed is another run");
 }

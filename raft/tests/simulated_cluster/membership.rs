@@ -71,6 +71,7 @@ async fn simulate(seed: u64) -> MembershipRunResult {
     let always = (0..=cluster.shards).map(|shard| (shard, vec![(0, u64::MAX)])).collect();
     problems.extend(checks::check_history(&cluster.history.take_records(), &always, &cluster.keys, cluster.evicts));
     problems.extend(cluster.bank.find_violations());
+    problems.extend(cluster.ledger.find_violations());
     MembershipRunResult { notes: cluster.notes(), problems, changes }
 }
 
@@ -147,6 +148,7 @@ fn count_membership_changes(cluster: &SimCluster) -> u32 {
 async fn read_all_keys(cluster: &SimCluster) {
     let mut client = cluster.new_client();
     for (machine, _) in member_nodes(cluster) {
+        cluster.check_nothing_is_prepared(machine).await;
         for key in 0..KEYS {
             if !cluster.try_read_key(&mut client, machine, key).await {
                 let m = machine.index + 1;

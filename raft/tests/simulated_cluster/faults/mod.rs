@@ -12,7 +12,7 @@
 //! | slow disk, full disk    | syncs that take long; no room for anything new                     |
 //! | jump                    | of a wall clock                                                    |
 //! | transfer                | an operator wants a shard led elsewhere                            |
-//! | trap                    | several of these, made for one promise: see [`traps`]              |
+//! | trap                    | several of these, made for one promise: [`scenarios`], [`commits`] |
 //!
 //! Dead processes are started again, everything else is healed, some time later.
 
@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::SimCluster;
 use crate::machine::{CrashDiskEffect, SimMachine};
 
+mod commits;
 pub(crate) mod operators;
 mod scenarios;
 
@@ -58,14 +59,16 @@ impl FaultInjector {
         Self { random, cluster: Arc::clone(cluster), cuts: Vec::new() }
     }
 
-    /// Carries out `steps` faults, every so often a trap, then heals everything.
+    /// Carries out `steps` faults, every so often a trap, then heals everything. The last strikes a commit across shards.
     pub(crate) async fn run(mut self, steps: u32) {
         for step in 1..=steps {
             let longest_ms = if self.random.random_bool(0.2) { 5_000 } else { 900 };
             let pause_ms = self.random.random_range(10..longest_ms);
             sleep(Duration::from_millis(pause_ms)).await;
             self.check_no_node_failed();
-            if step.is_multiple_of(TRAP_EVERY) {
+            if step == steps && 1 < self.cluster.shards {
+                Box::pin(self.interrupt_commit()).await;
+            } else if step.is_multiple_of(TRAP_EVERY) {
                 Box::pin(self.run_random_scenario()).await;
             } else {
                 Box::pin(self.inject_random_fault()).await;

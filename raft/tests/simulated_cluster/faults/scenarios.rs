@@ -20,6 +20,8 @@
 //! A trap first heals everything and waits until all voters of one shard follow a leader, then sends [`ProbeClients`]
 //! where the guarantee would break.
 
+use steadfast_codec::types::ShardId;
+
 use super::*;
 use crate::client::KEYS;
 use crate::history::SimReadFreshness;
@@ -43,10 +45,11 @@ const READ_THERE: ProbeRequestKind = ProbeRequestKind::Read(SimReadFreshness::At
 
 impl FaultInjector {
     pub(super) async fn run_random_scenario(&mut self) {
-        let Some(led) = self.wait_for_stable_leader().await else {
+        let shard = self.cluster.keys.shard_of_key(self.random.random_range(0..KEYS));
+        let Some(led) = self.wait_for_stable_leader(shard).await else {
             return self.add_note("no trap: a shard is not led");
         };
-        let StableLeadership { shard, leader, .. } = led;
+        let leader = led.leader;
         let trap = self.random.random_range(0..7);
         let name = ["depose", "outlive", "forget", "forswear", "outpace", "lag", "divide"][trap];
         self.add_note(&format!("trap: {name} m{}, which leads {shard}", leader + 1));
@@ -66,12 +69,11 @@ impl FaultInjector {
     }
 
     /// Waits until all is well with one shard.
-    async fn wait_for_stable_leader(&mut self) -> Option<StableLeadership> {
+    pub(super) async fn wait_for_stable_leader(&mut self, shard: ShardId) -> Option<StableLeadership> {
         self.heal_all();
         for machine in 0..self.machine_count() {
             self.start_machine(machine).await;
         }
-        let shard = self.cluster.keys.shard_of_key(self.random.random_range(0..KEYS));
         let led = async {
             loop {
                 if let Some(led) = self.cluster.stable_leader(shard) {
@@ -85,7 +87,7 @@ impl FaultInjector {
         Some(led)
     }
 
-    async fn sleep_random_ms(&mut self, ms: std::ops::Range<u64>) {
+    pub(super) async fn sleep_random_ms(&mut self, ms: std::ops::Range<u64>) {
         sleep(Duration::from_millis(self.random.random_range(ms))).await;
     }
 

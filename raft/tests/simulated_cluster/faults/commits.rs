@@ -1,0 +1,203 @@
+//! The trap for commits across shards: while clerks keep the coordinator busy, it waits for a [step](CommitStep) and
+//! strikes the coordinator or a participant's leader.
+//!
+//! | strike   | what would show                                                                  |
+//! |----------|----------------------------------------------------------------------------------|
+//! | crash    | half of a transaction, or a part that stays prepared                             |
+//! | isolate  | the same, or a deposed coordinator that still decides or answers                 |
+//! | freeze   | the same, with all its messages late                                             |
+//! | delay    | a hold that lapses while another is on its way, and is still relied on           |
+//! | fill     | a part that cannot be finished on a full disk                                    |
+//! | snapshot | a snapshot without the prepared part, installed by one replica and read by another |
+
+use std::sync::atomic::AtomicBool;
+
+use futures_util::future::join_all;
+use steadfast_codec::types::ShardId;
+use steadfast_raft::service::Node;
+use steadfast_raft::sys::runtime;
+use tokio::time::Instant;
+
+use super::*;
+use crate::leaders::StableLeadership;
+use crate::ledger::{ACCOUNTS, ClerkRole, LedgerRequest, RequestForm};
+use crate::{build_runtime, membership};
+
+/// How long a commit may take to reach a step, with a failover before it.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Less than a round trip with a sync usually takes.
+const LOOK_INTERVAL: Duration = Duration::from_millis(3);
+/// Longest pause of the trap's clerks, in milliseconds.
+const PAUSE_MS_MAX: u64 = 40;
+
+/// How far a commit is, as the coordinator's metrics and its replica of shard 0 tell.
+#[derive(Clone, Copy, Debug)]
+enum CommitStep {
+    /// Wherever it is: the only way to meet its holds.
+    Any,
+    /// The batch has run, and its parts are on their way.
+    Preparing,
+    /// All parts are prepared, and the decision is in the coordinator's log.
+    Deciding,
+    /// The decision is applied there, and the participants have yet to hear it.
+    Finishing,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum CommitStrike {
+    Crash,
+    Isolate,
+    Freeze,
+    Delay,
+    Fill,
+    Snapshot,
+}
+
+impl CommitStep {
+    /// Returns a number that grows when a commit reaches this step.
+    fn progress(self, coordinator: &Node) -> Option<u64> {
+        let meta = || coordinator.status().shards.into_iter().find(|it| it.shard == ShardId::META);
+        match self {
+            Self::Any => None,
+            Self::Preparing => Some(read_metric(coordinator, "cross_shard_hold_seconds_count")),
+            Self::Deciding => Some(meta()?.last?.index),
+            Self::Finishing => Some(meta()?.applied?.index),
+        }
+    }
+}
+
+fn read_metric(node: &Node, name: &str) -> u64 {
+    let metrics = node.render_metrics();
+    let line = metrics.lines().find_map(|line| line.split_once(name)?.1.strip_prefix(' ')?.parse().ok());
+    line.expect("it is a metric")
+}
+
+impl FaultInjector {
+    pub(super) async fn interrupt_commit(&mut self) {
+        use CommitStrike::{Crash, Delay, Fill, Freeze, Isolate, Snapshot};
+        let shard = self.cluster.keys.shard_of_key(self.random.random_range(0..ACCOUNTS));
+        let led = self.wait_for_stable_leader(shard).await;
+        let Some((led, meta)) = led.zip(self.wait_for_stable_leader(ShardId::META).await) else {
+            return self.add_note("no trap: a shard is not led");
+        };
+        let strike = [Crash, Crash, Isolate, Freeze, Delay, Delay, Fill, Snapshot][self.random.random_range(0..8)];
+        let steps = [CommitStep::Any, CommitStep::Preparing, CommitStep::Deciding, CommitStep::Finishing];
+        let step = steps[self.random.random_range(0..steps.len())];
+        let (role, victim) =
+            if self.random.random() { ("coordinator", meta.leader) } else { ("participant", led.leader) };
+        let stop = Arc::new(AtomicBool::new(false));
+        let clerks = [ClerkRole::Transfers, ClerkRole::Audits, ClerkRole::SingleKeys].map(|role| {
+            let ledger = Arc::clone(&self.cluster.ledger);
+            runtime::spawn(ledger.run_clerk(self.random.random(), role, PAUSE_MS_MAX, Arc::clone(&stop)))
+        });
+        self.sleep_random_ms(100..300).await;
+        if matches!(strike, Snapshot) {
+            self.snapshot_prepared_part(meta.leader, &led).await;
+        } else {
+            self.wait_for_step(meta.leader, step).await;
+            self.add_note(&format!("trap: {strike:?} of the {role} m{} at {step:?}", victim + 1));
+            self.strike(strike, victim).await;
+        }
+        self.sleep_random_ms(700..1_500).await;
+        self.heal_all();
+        self.sleep_random_ms(100..600).await;
+        stop.store(true, Ordering::Relaxed);
+        for error in join_all(clerks).await.into_iter().filter_map(Result::err) {
+            self.cluster.report_violation(format!("a clerk ended badly: {error}"));
+        }
+    }
+
+    async fn wait_for_step(&self, coordinator: usize, step: CommitStep) {
+        let Some(node) = self.machine(coordinator).node() else { return };
+        let (before, deadline) = (step.progress(&node), Instant::now() + STEP_TIMEOUT);
+        while before.is_some() && step.progress(&node) == before {
+            if deadline < Instant::now() {
+                return self.add_note(&format!("no commit came to {step:?}"));
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    async fn strike(&mut self, strike: CommitStrike, victim: usize) {
+        match strike {
+            CommitStrike::Crash => self.crash_machine(victim).await,
+            CommitStrike::Isolate | CommitStrike::Snapshot => self.isolate(&[victim]),
+            CommitStrike::Freeze => self.freeze_machine(victim),
+            CommitStrike::Fill => self.machine(victim).disk.set_free_bytes(0),
+            CommitStrike::Delay => {
+                // Longer than a hold lasts, shorter than an election timeout.
+                let delay_ms = self.random.random_range(150..280);
+                let other = (victim + self.random.random_range(1..self.machine_count())) % self.machine_count();
+                self.slow_link(victim, other, delay_ms);
+                self.sleep_random_ms(1_000..2_000).await;
+            }
+        }
+    }
+
+    /// Lets a replica lag, and compacts the others' logs while the coordinator is cut off before its decision.
+    async fn snapshot_prepared_part(&mut self, coordinator: usize, led: &StableLeadership) {
+        let lagging = *led.others.iter().find(|it| **it != coordinator).expect("there are three voters");
+        self.isolate(&[lagging]);
+        self.sleep_random_ms(300..600).await;
+        self.wait_for_step(coordinator, CommitStep::Deciding).await;
+        self.add_note(&format!("trap: Snapshot of {} for m{} at Deciding", led.shard, lagging + 1));
+        self.strike(CommitStrike::Snapshot, coordinator).await;
+        let nodes = led.others.iter().chain([&led.leader]).filter(|it| **it != lagging);
+        let nodes: Vec<_> = nodes.filter_map(|it| self.machine(*it).node()).collect();
+        let taken =
+            join_all(nodes.iter().map(|node| node.take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT))).await;
+        self.add_note(&format!("the snapshots are of {taken:?}"));
+        drop(nodes);
+        self.crash_machine(led.leader).await;
+        self.start_machine(led.leader).await;
+        self.heal_all();
+    }
+}
+
+/// A script holds account 0, and its hold of account 1 is late. Meanwhile the first hold lapses, and both are incremented
+/// in turn. Random faults rarely do all that.
+async fn overtake_holds(seed: u64, cluster: &Arc<SimCluster>) {
+    const PATIENCE: Duration = Duration::from_secs(3);
+    let mut faults = FaultInjector::new(seed, cluster);
+    let coordinator = faults.wait_for_stable_leader(ShardId::META).await.expect("all is well").leader;
+    let late = (coordinator + 1) % cluster.machines.len();
+    cluster.network.make_fast();
+    for (account, leader) in [coordinator, late, coordinator].into_iter().enumerate() {
+        cluster.machines[account].disk.set_sync_latency(Duration::ZERO);
+        cluster.transfer_leader(leader, cluster.keys.shard_of_key(account), leader).await;
+    }
+    let process = |machine: usize| cluster.machines[machine].process().expect("it runs");
+    let send =
+        async |machine, request| assert!(cluster.ledger.send_and_record(process(machine), request, PATIENCE).await);
+    let aborts = || read_metric(&process(coordinator).node, "cross_shard_aborts_total");
+    let form = RequestForm::Script { declares: true };
+    for request in [LedgerRequest::ReadAll(form), LedgerRequest::Transfer { from: 1, to: 2, amount: 5, form }].repeat(3)
+    {
+        send(coordinator, request).await;
+        let before = aborts();
+        faults.slow_link(coordinator, late, 250);
+        let overtake = async {
+            sleep(Duration::from_millis(50)).await;
+            cluster.network.clear_latency();
+            send(coordinator, LedgerRequest::Increment(0)).await;
+            send(late, LedgerRequest::Increment(1)).await;
+        };
+        tokio::join!(biased; send(coordinator, request), overtake);
+        assert_eq!(cluster.ledger.find_anomalies(), [""; 0]);
+        assert!(before < aborts(), "no hold lapsed under {request:?}");
+    }
+}
+
+#[test]
+fn a_batch_runs_again_if_one_hold_lapses_before_the_next() {
+    build_runtime().block_on(async {
+        let mut clusters = (1..).map(|seed| (seed, Arc::new(SimCluster::new(seed, false, 0))));
+        let fits = |(_, it): &(u64, Arc<SimCluster>)| it.machines.len() == 3 && it.shards == 3 && !it.evicts;
+        let (seed, cluster) = clusters.find(fits).expect("seeds do not end");
+        let run = async {
+            membership::bootstrap_cluster(seed, &cluster).await;
+            overtake_holds(seed, &cluster).await;
+        };
+        runtime::with_seed(seed, Box::pin(run)).await;
+    });
+}
