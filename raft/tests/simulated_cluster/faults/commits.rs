@@ -20,8 +20,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::leaders::StableLeadership;
-use crate::ledger::{ACCOUNTS, ClerkRole, LedgerRequest, RequestForm};
-use crate::{build_runtime, membership};
+use crate::ledger::{ACCOUNTS, ClerkRole};
 
 /// How long a commit may take to reach a step, with a failover before it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,7 +31,7 @@ const PAUSE_MS_MAX: u64 = 40;
 
 /// How far a commit is, as the coordinator's metrics and its replica of shard 0 tell.
 #[derive(Clone, Copy, Debug)]
-enum CommitStep {
+pub(super) enum CommitStep {
     /// Wherever it is: the only way to meet its holds.
     Any,
     /// The batch has run, and its parts are on their way.
@@ -66,7 +65,7 @@ impl CommitStep {
     }
 }
 
-fn read_metric(node: &Node, name: &str) -> u64 {
+pub(super) fn read_metric(node: &Node, name: &str) -> u64 {
     let metrics = node.render_metrics();
     let line = metrics.lines().find_map(|line| line.split_once(name)?.1.strip_prefix(' ')?.parse().ok());
     line.expect("it is a metric")
@@ -83,14 +82,16 @@ impl FaultInjector {
         let strike = [Crash, Crash, Isolate, Freeze, Delay, Delay, Fill, Snapshot][self.random.random_range(0..8)];
         let steps = [CommitStep::Any, CommitStep::Preparing, CommitStep::Deciding, CommitStep::Finishing];
         let step = steps[self.random.random_range(0..steps.len())];
-        let (role, victim) =
-            if self.random.random() { ("coordinator", meta.leader) } else { ("participant", led.leader) };
         let stop = Arc::new(AtomicBool::new(false));
         let clerks = [ClerkRole::Transfers, ClerkRole::Audits, ClerkRole::SingleKeys].map(|role| {
             let ledger = Arc::clone(&self.cluster.ledger);
             runtime::spawn(ledger.run_clerk(self.random.random(), role, PAUSE_MS_MAX, Arc::clone(&stop)))
         });
         self.sleep_random_ms(100..300).await;
+        // Placement may have moved them meanwhile.
+        let [meta, led] = [meta, led].map(|it| self.cluster.stable_leader(it.shard).unwrap_or(it));
+        let (role, victim) =
+            if self.random.random() { ("coordinator", meta.leader) } else { ("participant", led.leader) };
         if matches!(strike, Snapshot) {
             self.snapshot_prepared_part(meta.leader, &led).await;
         } else {
@@ -107,7 +108,7 @@ impl FaultInjector {
         }
     }
 
-    async fn wait_for_step(&self, coordinator: usize, step: CommitStep) {
+    pub(super) async fn wait_for_step(&self, coordinator: usize, step: CommitStep) {
         let Some(node) = self.machine(coordinator).node() else { return };
         let (before, deadline) = (step.progress(&node), Instant::now() + STEP_TIMEOUT);
         while before.is_some() && step.progress(&node) == before {
@@ -152,52 +153,4 @@ impl FaultInjector {
         self.start_machine(led.leader).await;
         self.heal_all();
     }
-}
-
-/// A script holds account 0, and its hold of account 1 is late. Meanwhile the first hold lapses, and both are incremented
-/// in turn. Random faults rarely do all that.
-async fn overtake_holds(seed: u64, cluster: &Arc<SimCluster>) {
-    const PATIENCE: Duration = Duration::from_secs(3);
-    let mut faults = FaultInjector::new(seed, cluster);
-    let coordinator = faults.wait_for_stable_leader(ShardId::META).await.expect("all is well").leader;
-    let late = (coordinator + 1) % cluster.machines.len();
-    cluster.network.make_fast();
-    for (account, leader) in [coordinator, late, coordinator].into_iter().enumerate() {
-        cluster.machines[account].disk.set_sync_latency(Duration::ZERO);
-        cluster.transfer_leader(leader, cluster.keys.shard_of_key(account), leader).await;
-    }
-    let process = |machine: usize| cluster.machines[machine].process().expect("it runs");
-    let send =
-        async |machine, request| assert!(cluster.ledger.send_and_record(process(machine), request, PATIENCE).await);
-    let aborts = || read_metric(&process(coordinator).node, "cross_shard_aborts_total");
-    let form = RequestForm::Script { declares: true };
-    for request in [LedgerRequest::ReadAll(form), LedgerRequest::Transfer { from: 1, to: 2, amount: 5, form }].repeat(3)
-    {
-        send(coordinator, request).await;
-        let before = aborts();
-        faults.slow_link(coordinator, late, 250);
-        let overtake = async {
-            sleep(Duration::from_millis(50)).await;
-            cluster.network.clear_latency();
-            send(coordinator, LedgerRequest::Increment(0)).await;
-            send(late, LedgerRequest::Increment(1)).await;
-        };
-        tokio::join!(biased; send(coordinator, request), overtake);
-        assert_eq!(cluster.ledger.find_anomalies(), [""; 0]);
-        assert!(before < aborts(), "no hold lapsed under {request:?}");
-    }
-}
-
-#[test]
-fn a_batch_runs_again_if_one_hold_lapses_before_the_next() {
-    build_runtime().block_on(async {
-        let mut clusters = (1..).map(|seed| (seed, Arc::new(SimCluster::new(seed, false, 0))));
-        let fits = |(_, it): &(u64, Arc<SimCluster>)| it.machines.len() == 3 && it.shards == 3 && !it.evicts;
-        let (seed, cluster) = clusters.find(fits).expect("seeds do not end");
-        let run = async {
-            membership::bootstrap_cluster(seed, &cluster).await;
-            overtake_holds(seed, &cluster).await;
-        };
-        runtime::with_seed(seed, Box::pin(run)).await;
-    });
 }

@@ -29,6 +29,7 @@ use crate::cluster::SimCluster;
 use crate::machine::{CrashDiskEffect, SimMachine};
 
 mod commits;
+mod late_messages;
 pub(crate) mod operators;
 mod scenarios;
 

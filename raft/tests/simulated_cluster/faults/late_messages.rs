@@ -1,0 +1,95 @@
+//! Commits across shards with one message late, at a moment that random faults rarely meet.
+
+use steadfast_codec::types::ShardId;
+use steadfast_raft::sys::runtime;
+
+use super::commits::{CommitStep, read_metric};
+use super::*;
+use crate::ledger::{LedgerRequest, RequestForm};
+use crate::{build_runtime, membership};
+
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Longer than a hold lasts and than a participant waits before it asks, shorter than an election timeout.
+const DELAY_MS: u64 = 300;
+/// It holds account 0 first, and the others when it comes to them.
+const SCRIPT: RequestForm = RequestForm::Script { declares: true };
+/// It only reads account 0.
+const TRANSFER: LedgerRequest = LedgerRequest::Transfer { from: 1, to: 2, amount: 5, form: SCRIPT };
+
+/// Three fast machines. The coordinator leads the shards of accounts 0 and 2, and `remote` that of account 1.
+struct Stage {
+    faults: FaultInjector,
+    coordinator: usize,
+    remote: usize,
+}
+
+impl Stage {
+    fn run(test: impl AsyncFnOnce(&Self)) {
+        build_runtime().block_on(async {
+            let mut clusters = (1..).map(|seed| (seed, Arc::new(SimCluster::new(seed, false, 0))));
+            let fits = |(_, it): &(u64, Arc<SimCluster>)| it.machines.len() == 3 && it.shards == 3 && !it.evicts;
+            let (seed, cluster) = clusters.find(fits).expect("seeds do not end");
+            runtime::with_seed(seed, Box::pin(async { test(&Self::new(seed, &cluster).await).await })).await;
+        });
+    }
+
+    async fn new(seed: u64, cluster: &Arc<SimCluster>) -> Self {
+        membership::bootstrap_cluster(seed, cluster).await;
+        let mut faults = FaultInjector::new(seed, cluster);
+        let coordinator = faults.wait_for_stable_leader(ShardId::META).await.expect("all is well").leader;
+        let remote = (coordinator + 1) % cluster.machines.len();
+        cluster.network.make_fast();
+        cluster.machines.iter().for_each(|machine| machine.disk.set_sync_latency(Duration::from_millis(4)));
+        for (account, leader) in [coordinator, remote, coordinator].into_iter().enumerate() {
+            cluster.transfer_leader(leader, cluster.keys.shard_of_key(account), leader).await;
+        }
+        Self { faults, coordinator, remote }
+    }
+
+    async fn send(&self, machine: usize, request: LedgerRequest) {
+        let (ledger, process) = (&self.faults.cluster.ledger, self.faults.machine(machine).process().expect("it runs"));
+        assert!(ledger.send_and_record(process, request, PATIENCE).await, "no reply to {request:?}");
+        assert_eq!(ledger.find_anomalies(), [""; 0]);
+    }
+
+    fn aborts(&self) -> u64 {
+        read_metric(&self.faults.machine(self.coordinator).node().expect("it runs"), "cross_shard_aborts_total")
+    }
+}
+
+#[test]
+fn a_batch_runs_again_if_one_hold_lapses_before_the_next() {
+    Stage::run(async |stage| {
+        let Stage { ref faults, coordinator, remote } = *stage;
+        for request in [LedgerRequest::ReadAll(SCRIPT), TRANSFER] {
+            stage.send(coordinator, request).await;
+            let before = stage.aborts();
+            faults.slow_link(coordinator, remote, DELAY_MS);
+            let overtake = async {
+                sleep(Duration::from_millis(50)).await;
+                faults.cluster.network.clear_latency();
+                stage.send(coordinator, LedgerRequest::Increment(0)).await;
+                stage.send(remote, LedgerRequest::Increment(1)).await;
+            };
+            tokio::join!(biased; stage.send(coordinator, request), overtake);
+            assert!(before < stage.aborts(), "no hold lapsed under {request:?}");
+        }
+    });
+}
+
+#[test]
+fn a_participant_stays_prepared_while_its_vote_is_late() {
+    Stage::run(async |stage| {
+        let Stage { ref faults, coordinator, remote } = *stage;
+        stage.send(coordinator, TRANSFER).await;
+        let (before, begun) = (stage.aborts(), tokio::time::Instant::now());
+        let delay_vote = async {
+            faults.wait_for_step(coordinator, CommitStep::Preparing).await;
+            faults.slow_link(remote, coordinator, DELAY_MS);
+        };
+        tokio::join!(biased; delay_vote, stage.send(coordinator, TRANSFER));
+        assert!(Duration::from_millis(DELAY_MS) <= begun.elapsed(), "nothing was late");
+        stage.send(remote, LedgerRequest::ReadAll(RequestForm::Command)).await;
+        assert_eq!(stage.aborts(), before);
+    });
+}
