@@ -157,10 +157,11 @@ impl WorkloadRedisConnection {
                 vec![encode_command(&command)]
             }
         };
-        let replies = match self.send_encoded(&request).await?.pop().expect("each command has a reply") {
-            reply if form == ListStepsForm::Command => vec![reply],
-            OwnedFrame::Array(replies) if replies.len() == steps.len() => replies,
-            other => return Err(classify_error_reply(other)),
+        let reply = self.send_encoded(&request).await?.pop().expect("each command has a reply");
+        let replies = match (form, reply) {
+            (ListStepsForm::Command, reply) => vec![reply],
+            (_, OwnedFrame::Array(replies)) if replies.len() == steps.len() => replies,
+            (_, other) => return Err(classify_error_reply(other)),
         };
         for (step, reply) in steps.iter_mut().zip(replies) {
             match (step, reply) {

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::leaders::StableLeadership;
-use crate::ledger::{ACCOUNTS, ClerkRole};
+use crate::ledger::{ACCOUNTS, ClerkRole, LedgerRequest, RequestForm};
 
 /// How long a commit may take to reach a step, with a failover before it.
-const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Less than a round trip with a sync usually takes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
 /// Longest pause of the trap's clerks, in milliseconds.
@@ -135,22 +135,36 @@ impl FaultInjector {
         }
     }
 
-    /// Lets a replica lag, and compacts the others' logs while the coordinator is cut off before its decision.
-    async fn snapshot_prepared_part(&mut self, coordinator: usize, led: &StableLeadership) {
+    /// Lets a replica lag, and cuts the coordinator off before a decision. The participant's leader compacts its log,
+    /// restarts, and then has only the lagging replica for a majority.
+    pub(super) async fn snapshot_prepared_part(&mut self, coordinator: usize, led: &StableLeadership) {
         let lagging = *led.others.iter().find(|it| **it != coordinator).expect("there are three voters");
         self.isolate(&[lagging]);
-        self.sleep_random_ms(300..600).await;
+        // An open connection would deliver the entries in the end.
+        self.cluster.network.break_connections(led.leader, lagging);
+        let Some(process) = self.machine(coordinator).process() else { return };
+        let ledger = Arc::clone(&self.cluster.ledger);
+        let request = LedgerRequest::Transfer { from: 0, to: 1, amount: 1, form: RequestForm::Transaction };
+        // It waits out the failovers of what the lagging machine led.
+        ledger.send_and_record(process.clone(), request, 2 * STEP_TIMEOUT).await;
+        let transfer = runtime::spawn(async move { ledger.send_and_record(process, request, STEP_TIMEOUT).await });
         self.wait_for_step(coordinator, CommitStep::Deciding).await;
         self.add_note(&format!("trap: Snapshot of {} for m{} at Deciding", led.shard, lagging + 1));
         self.strike(CommitStrike::Snapshot, coordinator).await;
-        let nodes = led.others.iter().chain([&led.leader]).filter(|it| **it != lagging);
-        let nodes: Vec<_> = nodes.filter_map(|it| self.machine(*it).node()).collect();
-        let taken =
-            join_all(nodes.iter().map(|node| node.take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT))).await;
-        self.add_note(&format!("the snapshots are of {taken:?}"));
-        drop(nodes);
+        self.take_snapshot(led).await;
         self.crash_machine(led.leader).await;
         self.start_machine(led.leader).await;
-        self.heal_all();
+        self.sleep_random_ms(50..100).await;
+        // Only this one purges: the log is kept below a single snapshot, and while a leader is sending it.
+        self.take_snapshot(led).await;
+        self.heal_both_ways(led.leader, lagging);
+        self.sleep_random_ms(1_000..1_500).await;
+        self.cluster.report_if_error(transfer.await.map(drop).map_err(|error| error.to_string()));
+    }
+
+    async fn take_snapshot(&self, led: &StableLeadership) {
+        let Some(node) = self.machine(led.leader).node() else { return };
+        let taken = node.take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT).await;
+        self.add_note(&format!("the snapshot is of {:?}", taken.map(|position| position.index)));
     }
 }

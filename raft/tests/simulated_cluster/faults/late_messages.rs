@@ -1,4 +1,4 @@
-//! Commits across shards with one message late, at a moment that random faults rarely meet.
+//! Commits across shards with a message or a replica late, at a moment that random faults rarely meet.
 
 use steadfast_codec::types::ShardId;
 use steadfast_raft::sys::runtime;
@@ -24,12 +24,12 @@ struct Stage {
 }
 
 impl Stage {
-    fn run(test: impl AsyncFnOnce(&Self)) {
+    fn run(test: impl AsyncFnOnce(&mut Self)) {
         build_runtime().block_on(async {
             let mut clusters = (1..).map(|seed| (seed, Arc::new(SimCluster::new(seed, false, 0))));
             let fits = |(_, it): &(u64, Arc<SimCluster>)| it.machines.len() == 3 && it.shards == 3 && !it.evicts;
             let (seed, cluster) = clusters.find(fits).expect("seeds do not end");
-            runtime::with_seed(seed, Box::pin(async { test(&Self::new(seed, &cluster).await).await })).await;
+            runtime::with_seed(seed, Box::pin(async { test(&mut Self::new(seed, &cluster).await).await })).await;
         });
     }
 
@@ -91,5 +91,26 @@ fn a_participant_stays_prepared_while_its_vote_is_late() {
         assert!(Duration::from_millis(DELAY_MS) <= begun.elapsed(), "nothing was late");
         stage.send(remote, LedgerRequest::ReadAll(RequestForm::Command)).await;
         assert_eq!(stage.aborts(), before);
+    });
+}
+
+#[test]
+fn a_replica_that_installs_a_snapshot_finishes_its_prepared_part() {
+    Stage::run(async |stage| {
+        let cluster = Arc::clone(&stage.faults.cluster);
+        let led = stage.faults.wait_for_stable_leader(cluster.keys.shard_of_key(1)).await.expect("all is well");
+        let lagging = &cluster.machines[(stage.remote + 1) % cluster.machines.len()];
+        stage.faults.snapshot_prepared_part(stage.coordinator, &led).await;
+        stage.faults.heal_all();
+        cluster.check_all_keys_served().await;
+        // Its replica of the shard came from a peer, so it has that peer's snapshot.
+        assert_eq!(lagging.snapshot_count(), 1, "{:#?}", cluster.notes());
+        cluster.transfer_leader(lagging.index, led.shard, lagging.index).await;
+        stage.send(lagging.index, TRANSFER).await;
+        for machine in cluster.machines.iter() {
+            cluster.check_nothing_is_prepared(machine).await;
+            cluster.compare_hashes(machine).await;
+        }
+        assert_eq!([cluster.violations(), cluster.ledger.find_anomalies()].concat(), [""; 0]);
     });
 }

@@ -272,7 +272,7 @@ impl FaultInjector {
         self.cluster.network.break_connections(one, other);
     }
 
-    fn heal_both_ways(&mut self, one: usize, other: usize) {
+    pub(super) fn heal_both_ways(&mut self, one: usize, other: usize) {
         self.add_note(&format!("mend m{} - m{}", one + 1, other + 1));
         for link in [(one, other), (other, one)] {
             if let Some(at) = self.cuts.iter().position(|&cut| cut == link) {
