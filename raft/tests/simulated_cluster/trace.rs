@@ -312,9 +312,9 @@ impl AsyncWrite for TracedIo<TracedStreamHalf<Box<dyn AsyncWrite + Send + Unpin>
 }
 
 /// The seed that is run again and again.
-const SEED: u64 = 6;
+const SEED: u64 = 7;
 /// The faults that it must contain, so that all of them are shown to be deterministic.
-const FAULTS: [&str; 4] = ["trap: ", " ms more", "an operator asks", "PowerCut"];
+const FAULTS: [&str; 5] = ["which leads", "trap: Freeze", " ms more", "an operator asks", "PowerCut"];
 /// How many lines are shown before the first that differs.
 const SHOWN_BEFORE: usize = 5;
 
