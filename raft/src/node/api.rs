@@ -147,7 +147,7 @@ pub enum InflightLimitKind {
     #[error("too many large writes are already in flight, or this one was interrupted for too long")]
     Uploads,
     /// Not a count: the request waited until its deadline for a commit across shards.
-    #[error("a transaction across shards has locked the key until shard 0 and its other shards answer")]
+    #[error("the shard is waiting for a transaction across shards, which is large or has a shard that does not answer")]
     Locks,
     /// Not a count either: a request across shards was not committed by its deadline.
     #[error("the transaction across shards took too long, or its shards were too busy")]

@@ -70,11 +70,13 @@ fn is_anything_prepared<'a>(hosts: impl IntoIterator<Item = &'a SimHost>) -> boo
 }
 
 fn number(reply: &RedisReply) -> usize {
-    match reply {
-        RedisReply::Nil => 0,
-        RedisReply::Integer(number) => usize::try_from(*number).expect("it counts up"),
-        RedisReply::Bytes(text) => String::from_utf8_lossy(text).parse().expect("it is a count"),
-        other => panic!("that is no count: {other:?}"),
+    if let RedisReply::Integer(number) = reply {
+        usize::try_from(*number).expect("it counts up")
+    } else if let RedisReply::Bytes(text) = reply {
+        String::from_utf8_lossy(text).parse().expect("it is a count")
+    } else {
+        assert_eq!(*reply, RedisReply::Nil);
+        0
     }
 }
 
@@ -199,6 +201,19 @@ fn a_full_participant_refuses_the_whole_transaction_and_spares_its_batch() {
         assert!(matches!(refused, Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. }))), "{refused:?}");
         assert!(first.is_ok() && last.is_ok(), "{first:?} {last:?}");
         assert_eq!(count(&hosts[1], &[a, b, c]).await, Ok([3, 3, 1].map(RedisReply::Integer).into()));
+    });
+}
+
+#[test]
+fn a_node_needs_room_for_the_sum_of_its_parts() {
+    with_seeded_hosts(1, 0, |_, fabric| async move {
+        let options = SimHostOptions { memory_bytes_max: Some(64 << 10), ..SimHostOptions::default() };
+        let hosts = join_all((0..3).map(|host| start_fresh_host(&fabric, host, options))).await;
+        let ([a, b, ..], value) = (bootstrap(&hosts).await, "x".repeat(40 << 10));
+        let refused = call(&hosts[0], &["MSET", a, &value, b, &value]).await;
+        assert!(matches!(refused, Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. }))), "{refused:?}");
+        assert_eq!(call(&hosts[0], &["APPEND", a, &value]).await, Ok(RedisReply::Integer(40 << 10)));
+        assert_eq!(call(&hosts[0], &["RENAMENX", a, b]).await, Ok(RedisReply::Integer(1)), "it frees what it takes");
     });
 }
 

@@ -1,5 +1,6 @@
 //! The coordinator: it takes batches from the queue, runs them, and commits them in two phases.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use futures_util::future::{join, join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::keyspace::{Interruption, ShardPart};
+use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::entry::tag::TaggedCommand;
 use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
 use tokio::time::{Instant, timeout};
@@ -121,9 +123,10 @@ impl Coordinator<'_> {
     ) -> Result<(), CommitFailure> {
         parts.retain(|(_, part)| !part.writes.is_empty() || !Mutant::ReadsNotPrepared.is_enabled());
         let participants: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
-        let votes = parts.into_iter().map(|(shard, part)| {
+        let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
+        let votes = parts.into_iter().zip(growths).map(|((shard, part), growth_bytes)| {
             let ticket = run.held.remove(&shard).expect("a shard is held before it is used");
-            self.prepare(shard, ticket.token, part)
+            self.prepare(shard, ticket.token, part, growth_bytes)
         });
         let (votes, _) = join(join_all(votes), run.release(false)).await;
         let decided = match votes.into_iter().filter_map(Result::err).max_by_key(CommitFailure::is_refusal) {
@@ -148,8 +151,14 @@ impl Coordinator<'_> {
     }
 
     /// Has a shard log its part: the first piece under the hold, any others beside its other writes.
-    async fn prepare(&self, shard: ShardId, token: u64, part: ShardPart) -> Result<(), CommitFailure> {
-        let ShardPart { mut header, mut writes, growth_bytes, grown_key_bytes } = part;
+    async fn prepare(
+        &self,
+        shard: ShardId,
+        token: u64,
+        part: ShardPart,
+        growth_bytes: u64,
+    ) -> Result<(), CommitFailure> {
+        let ShardPart { mut header, mut writes, grown_key_bytes, .. } = part;
         if Mutant::PrepareLocksNothing.is_enabled() {
             header.slots = SlotSet::default();
         }
@@ -213,6 +222,18 @@ impl CommitFailure {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
+}
+
+/// Returns the room that each part must find on its node. A node stores several shards, so it needs room for all their
+/// parts together. A part that does not grow needs none.
+fn growth_of_nodes(shards: &BTreeMap<ShardId, ShardRecord>, parts: &[(ShardId, ShardPart)]) -> Vec<u64> {
+    let nodes_of = |shard| shards.get(shard).into_iter().flat_map(|it| &it.replicas).map(|replica| replica.node());
+    let mut by_node = BTreeMap::<_, i64>::new();
+    for (shard, part) in parts {
+        nodes_of(shard).for_each(|node| *by_node.entry(node).or_default() += part.growth_bytes);
+    }
+    let most = |shard| nodes_of(shard).map(|node| by_node[&node]).max().and_then(|bytes| bytes.try_into().ok());
+    parts.iter().map(|(shard, part)| most(shard).filter(|_| 0 < part.growth_bytes).unwrap_or(0)).collect()
 }
 
 fn is_out_of_room(refusal: &RequestRefusal) -> bool {

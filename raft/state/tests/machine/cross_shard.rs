@@ -30,6 +30,8 @@ use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, SlotUnavailable}
 use crate::codec::slot_ranges;
 use crate::operations::{FILLS, call_for_key, random_calls, snapshot_round_trip};
 
+type ShardParts = Vec<(ShardId, ShardPart)>;
+
 /// The keys `a` to `h` are spread over all three.
 const SLOTS: [(u16, u16); 3] = [(0, 4_999), (5_000, 11_999), (12_000, Slot::COUNT - 1)];
 const SHARDS: [ShardId; 3] = [ShardId(1), ShardId(2), ShardId(3)];
@@ -126,10 +128,7 @@ impl Cluster {
         Self { shards: SHARDS.into_iter().zip(SLOTS.map(shard_owning)).collect(), now: LogTime(1_000), sequence: 0 }
     }
 
-    fn run(
-        &mut self,
-        requests: &[WriteRequest],
-    ) -> (Vec<Result<WriteResult, Interruption>>, Vec<(ShardId, ShardPart)>) {
+    fn run(&mut self, requests: &[WriteRequest]) -> (Vec<Result<WriteResult, Interruption>>, ShardParts) {
         let access = Box::new(TestAccess { shards: self.shards.clone(), remote: BTreeMap::new(), now: self.now });
         let cursors = ShardScanCursors::new(Default::default(), ClusterId::default(), &SHARDS);
         let mut shards = CrossShardKeyspace::new(access, cursors.into(), ReleaseVersion::LATEST, self.now);

@@ -64,7 +64,7 @@ pub struct ShardPart {
     pub header: PartHeader,
     pub writes: Bytes,
     /// By how much the shard's accounted bytes grow.
-    pub growth_bytes: u64,
+    pub growth_bytes: i64,
     /// The accounted size of the largest key that grows; 0 if none does.
     pub grown_key_bytes: u64,
 }
@@ -155,7 +155,7 @@ impl CrossShardKeyspace {
             ShardPart {
                 header,
                 writes: encoded,
-                growth_bytes: u64::try_from(effects().map(|effect| effect.growth_bytes).sum::<i64>()).unwrap_or(0),
+                growth_bytes: effects().map(|effect| effect.growth_bytes).sum(),
                 grown_key_bytes: effects().map(|effect| effect.grown_key_bytes).max().unwrap_or(0),
             }
         };
