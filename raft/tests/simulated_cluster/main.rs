@@ -109,14 +109,19 @@ fn build_runtime() -> Runtime {
     builder.enable_time().start_paused(true).build().expect("a runtime without I/O")
 }
 
-/// Runs a seed, and `keeps` the lines of its trace.
-fn run_seed(seed: u64, keeps: bool) -> SimRunResult {
+fn run_and_collect_panics<T>(seed: u64, simulation: impl Future<Output = T>) -> (T, Vec<String>) {
     install_panic_hook();
     PANICS.with_borrow_mut(Vec::clear);
     let runtime = build_runtime();
-    let mut run = runtime.block_on(runtime::with_seed(seed, simulate(seed, keeps)));
+    let result = runtime.block_on(runtime::with_seed(seed, simulation));
     drop(runtime);
-    run.problems.extend(PANICS.with_borrow_mut(std::mem::take));
+    (result, PANICS.with_borrow_mut(std::mem::take))
+}
+
+/// Runs a seed, and `keeps` the lines of its trace.
+fn run_seed(seed: u64, keeps: bool) -> SimRunResult {
+    let (mut run, panics) = run_and_collect_panics(seed, simulate(seed, keeps));
+    run.problems.extend(panics);
     run
 }
 

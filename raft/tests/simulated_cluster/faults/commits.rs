@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::leaders::StableLeadership;
 use crate::ledger::{ACCOUNTS, ClerkRole, LedgerRequest, RequestForm};
+use crate::{membership, run_and_collect_panics, seeds_from_env};
 
 /// How long a commit may take to reach a step, with a failover before it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -167,4 +168,30 @@ impl FaultInjector {
         let taken = node.take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT).await;
         self.add_note(&format!("the snapshot is of {:?}", taken.map(|position| position.index)));
     }
+}
+
+/// The trap alone, which is short enough for thousands of seeds. Those with one shard are left out.
+#[test]
+#[expect(clippy::print_stderr, reason = "a long run says how many seeds counted")]
+fn a_commit_across_shards_survives_a_strike_at_any_step() {
+    let mut struck = 0;
+    for seed in seeds_from_env() {
+        let (Some((problems, notes)), panics) = run_and_collect_panics(seed, strike_one_commit(seed)) else { continue };
+        assert_eq!([problems, panics].concat(), [""; 0], "SIM_FIRST={seed} repeats it: {notes:#?}");
+        struck += usize::from(notes.iter().any(|note| note.contains("trap: ") && !note.contains("no trap")));
+    }
+    eprintln!("{struck} commits were struck");
+    assert!(0 < struck);
+}
+
+/// Returns the problems and the notes.
+async fn strike_one_commit(seed: u64) -> Option<(Vec<String>, Vec<String>)> {
+    let cluster = Some(Arc::new(SimCluster::new(seed, false, 0))).filter(|cluster| 1 < cluster.shards)?;
+    Box::pin(membership::bootstrap_cluster(seed, &cluster)).await;
+    let watch = runtime::spawn(Arc::clone(&cluster).poll_forever());
+    Box::pin(FaultInjector::new(seed, &cluster).run(1)).await;
+    cluster.check_all_keys_served().await;
+    cluster.finish(Vec::new()).await;
+    watch.abort();
+    Some(([cluster.violations(), cluster.ledger.find_anomalies()].concat(), cluster.notes()))
 }
