@@ -23,7 +23,7 @@ fn jepsen_cli_accepts_global_options_and_suggests_flags() {
     for (arguments, tip) in [
         (&["run", "--json"][..], "use `-o json`"),
         (&["rum"], "a similar subcommand exists: 'run'"),
-        (&["run", "--protocol", "redis", "--workload", "bank"], "answers over Redis do not name"),
+        (&["run", "--protocol", "redis", "--workload", "ttl"], "answers over Redis do not name"),
     ] {
         let ended = run_jepsen(arguments);
         let said = String::from_utf8_lossy(&ended.stderr);
