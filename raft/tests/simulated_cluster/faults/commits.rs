@@ -172,7 +172,6 @@ impl FaultInjector {
 
 /// The trap alone, which is short enough for thousands of seeds. Those with one shard are left out.
 #[test]
-#[expect(clippy::print_stderr, reason = "a long run says how many seeds counted")]
 fn a_commit_across_shards_survives_a_strike_at_any_step() {
     let mut struck = 0;
     for seed in seeds_from_env() {
