@@ -356,7 +356,12 @@ impl SimCluster {
                     replicas.entry(shard).or_default().push(position);
                 }
             }
-            let members = |shard: &ShardId| lock_ignoring_poison(&self.timekeeping)[&shard.0].member_count();
+            // Those of now: a replica that was lost during bootstrap is replaced afterwards.
+            let nodes = self.machines.iter().filter_map(SimMachine::node);
+            let statuses: Vec<_> = nodes.flat_map(|node| node.status().shards).collect();
+            let members = |shard: &ShardId| {
+                statuses.iter().filter(|it| it.shard == *shard).map(|it| it.voters.len()).max().unwrap_or(0)
+            };
             let equal = |(shard, positions): (&ShardId, &Vec<LogPosition>)| {
                 positions.len() == members(shard) && positions.iter().all(|&position| position == positions[0])
             };

@@ -331,10 +331,6 @@ impl LogTimeTracker {
         Self { members, having, broken_since: Some(now_ms), stretches }
     }
 
-    pub(crate) fn member_count(&self) -> usize {
-        self.members.len()
-    }
-
     pub(crate) fn sample(&mut self, now_ms: u64, machines: &[SimMachine], network: &FaultyNetwork) {
         let number = |&machine: &usize| Some((machine, machines[machine].process()?.number));
         let numbers: BTreeMap<_, _> = self.members.iter().filter_map(number).collect();
