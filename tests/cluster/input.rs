@@ -224,7 +224,8 @@ fn two_nodes_advertising_one_address_are_named_in_the_error() {
         let (code, said) = status();
         (code == Some(10) && said.contains(&text)).then_some(())
     });
-    cluster.put(0, "k", b"v");
+    // Only n3 reaches both, and either may lead by now.
+    cluster.put(2, "k", b"v");
     cluster.nodes[1].stop();
     cluster.nodes[1].start();
     eventually("all is well again", || status().1.starts_with("healthy: 3/3").then_some(()));
