@@ -127,13 +127,18 @@ impl LoadFlags {
         };
         let defaults: &[&str] = match (self.protocol, self.route) {
             (LoadProtocol::Http, _) => &ENDPOINTS_DEFAULT,
-            (LoadProtocol::Etcd, _) => &["127.0.0.1:2379"],
+            (LoadProtocol::Etcd | LoadProtocol::EtcdGrpc, _) => &["127.0.0.1:2379"],
             (LoadProtocol::Redis, LoadRoutingMode::Any) => &["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"],
             (LoadProtocol::Redis, LoadRoutingMode::Leader) => &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"],
         };
         let (ca, cert) = (globals.ca.as_deref(), globals.cert.as_deref());
         let wants_tls = ca.or(cert).is_some()
             || self.named.iter().any(|it| it.starts_with("https://") || it.starts_with("rediss://"));
+        if self.protocol == LoadProtocol::EtcdGrpc
+            && (wants_tls || load.options.token.is_some() || 1 < load.pipeline_depth)
+        {
+            return Err(BenchError::usage("etcd-grpc supports no TLS, token or pipeline", "use --protocol etcd"));
+        }
         let tls = wants_tls.then(|| load_tls_config(ca, cert)).transpose()?;
         let target = LoadEndpointsAndLeaders::from_probed_endpoints(
             &self.named,
@@ -167,7 +172,7 @@ impl LoadFlags {
     }
 
     fn validate(&self) -> Result<(), BenchError> {
-        if self.ttl.is_some() && self.protocol == LoadProtocol::Etcd {
+        if self.ttl.is_some() && self.protocol.is_etcd() {
             let what = "--ttl is not supported for etcd, which uses leases";
             return Err(BenchError::usage(what, "omit it"));
         }
@@ -270,14 +275,14 @@ mod tests {
             (&["--rate", "0"], "above 0"),
             (&["--connections", "0"], "1 to 50,000"),
             (&["--zipf", "0"], "above 0 and at most 10"),
-            (&["--protocol", "http2"], "[possible values: http, etcd, redis]"),
+            (&["--protocol", "http2"], "[possible values: http, etcd, etcd-grpc, redis]"),
             (&["--protocol", "etcd", "--ttl", "1s"], "leases"),
             (&["--wait", "1"], "--protocol redis"),
             (&["--threads", "4", "-c", "2"], "4 threads, but only 2 clients"),
             (&["--token-file", "/nowhere"], "/nowhere cannot be read"),
             (&["--report", "/nowhere/a.html"], "/nowhere/a.html cannot be written"),
             (&["--endpoint", "nowhere"], "HOST:PORT"),
-            (&["compare", "--with", "mysql"], "steadfast, etcd, redis or bare"),
+            (&["compare", "--with", "mysql"], "steadfast, etcd, valkey, redis or bare"),
             (&["compare", "--rounds", "0"], "0 is not in 1..="),
             (&["--keys", "5", "compare"], "--keys <COUNT> does not apply to `compare`"),
         ] {

@@ -149,7 +149,7 @@ impl BenchGrowFlags {
         let (filled_at, options) = fleet.target_for(&[protocol], LoadRoutingMode::Leader, &writes.options)?;
         let filled = LoadSpec { options, ..writes.clone() }.prefill(new, &filled_at, site.stop)?;
         site.check_interrupted()?;
-        let used = fleet.resource_usage()?.since(before);
+        let used = fleet.resource_usage()?.since(&before);
         let run = |load: &LoadSpec| -> Result<LoadResult, BenchError> {
             let outcome = load.run(&target, site.stop, |_| {})?;
             site.check_interrupted()?;

@@ -10,9 +10,11 @@ pub(crate) struct MachineBusyIdleCpuTimes {
     idle: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+/// What some processes have used.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ProcessUsage {
-    pub(crate) cpu_s: f64,
+    /// For each process.
+    pub(crate) cpu_s: Vec<f64>,
     pub(crate) disk_written_bytes: u64,
     pub(crate) memory_bytes: u64,
 }
@@ -49,16 +51,16 @@ impl ProcessUsage {
             let (stat, io) = read().map_err(|error: procfs::ProcError| {
                 format!("cannot read the resource usage of process {pid}: {error}")
             })?;
-            sum.cpu_s += (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64;
+            sum.cpu_s.push((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64);
             sum.disk_written_bytes += io.write_bytes;
             sum.memory_bytes += stat.rss * procfs::page_size();
         }
         Ok(sum)
     }
 
-    pub(crate) fn since(self, then: Self) -> Self {
+    pub(crate) fn since(&self, then: &Self) -> Self {
         Self {
-            cpu_s: self.cpu_s - then.cpu_s,
+            cpu_s: self.cpu_s.iter().zip(&then.cpu_s).map(|(now, then)| now - then).collect(),
             disk_written_bytes: self.disk_written_bytes.saturating_sub(then.disk_written_bytes),
             memory_bytes: self.memory_bytes,
         }

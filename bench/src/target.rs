@@ -286,7 +286,9 @@ fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &LoadRequestOptions) -> Re
     let token = shape.token.as_deref();
     match shape.protocol {
         LoadProtocol::Http => fetch_steadfast_leaders(endpoints, token),
-        LoadProtocol::Etcd => Ok(vec![(0..=slot::COUNT - 1, fetch_etcd_leader(endpoints, token)?)]),
+        LoadProtocol::Etcd | LoadProtocol::EtcdGrpc => {
+            Ok(vec![(0..=slot::COUNT - 1, fetch_etcd_leader(endpoints, token)?)])
+        }
         LoadProtocol::Redis => fetch_redis_leaders(endpoints, token),
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct BenchmarkCase {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BenchProtocolFamily {
-    /// Our HTTP API, and the JSON gateway of etcd.
+    /// Our HTTP API, and the gRPC API of etcd.
     Http,
     Redis,
 }
@@ -129,15 +129,15 @@ impl BenchmarkCase {
             BenchedSystemKind::Steadfast => true,
             BenchedSystemKind::Etcd => self.family == BenchProtocolFamily::Http,
             BenchedSystemKind::Bare => self.family == BenchProtocolFamily::Http && 1.0 <= self.read_ratio,
-            // Write-only cases use durable Redis; cases with reads use Redis without persistence.
-            BenchedSystemKind::Redis => self.family == BenchProtocolFamily::Redis && self.read_ratio <= 0.0,
+            // Writes are compared with durable Redis, reads with Redis alone, and a mix with both.
+            BenchedSystemKind::Redis => self.family == BenchProtocolFamily::Redis && self.read_ratio < 1.0,
             BenchedSystemKind::RedisStandalone => self.family == BenchProtocolFamily::Redis && 0.0 < self.read_ratio,
         }
     }
 
     pub(crate) fn protocols(&self) -> &'static [LoadProtocol] {
         match self.family {
-            BenchProtocolFamily::Http => &[LoadProtocol::Http, LoadProtocol::Etcd],
+            BenchProtocolFamily::Http => &[LoadProtocol::Http, LoadProtocol::EtcdGrpc],
             BenchProtocolFamily::Redis => &[LoadProtocol::Redis],
         }
     }

@@ -29,7 +29,7 @@ Benchmarks steadfast against other servers on this machine, with the same worklo
 
 Examples:
   steadfast bench compare --with etcd
-  steadfast bench compare --with redis --only redis-set,redis-get --rounds 3 --time 2s
+  steadfast bench compare --with valkey --only redis-set,redis-get --rounds 3 --time 2s
   steadfast bench compare --with steadfast:shards=1 --with steadfast:shards=48
   steadfast bench compare --with steadfast --with steadfast:binary=/old/steadfast
 
@@ -38,12 +38,14 @@ steadfast cluster always runs first. Name it to change its settings: shards, nod
 binary, tls (true), eviction (a policy), or any settings file key of `steadfast start`, such as
 steadfast:heartbeat_ms=200.
 
-  etcd    three members, through the JSON gateway
-  redis   for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
-          pipeline; otherwise a single server without persistence
+  etcd    three members, over gRPC
+  valkey  for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
+          pipeline; for reads, a single server without persistence
+  redis   the same with redis-server
   bare    a minimal HTTP server over a map (examples/bare.rs), to show the cost of HTTP alone
 
-The servers and the load generator share the same CPUs, so compare ratios, not absolute rates.";
+The servers and the load generator share the same CPUs, so compare ratios, not absolute rates.
+CPU/req sums all servers. On a machine each, the limit would be the busiest one.";
 
 pub(crate) fn long_help() -> String {
     format!("Loads:\n{}", format_case_list())
@@ -56,7 +58,7 @@ const PREFILL_CLIENTS: usize = 64;
 /// The flags of `steadfast bench compare`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BenchCompareFlags {
-    /// Server to compare with: etcd, redis, bare, or steadfast with settings; repeatable
+    /// Server to compare with: etcd, valkey, redis, bare, or steadfast with settings; repeatable
     #[arg(long = "with", value_name = "SERVERS")]
     with: Vec<BenchServerSpec>,
 
@@ -104,6 +106,9 @@ pub(crate) struct ComparisonRow {
     pub(crate) servers: String,
     #[serde(skip)]
     fleet: usize,
+    /// Whether it is compared with the later rows of its load.
+    #[serde(skip)]
+    is_steadfast: bool,
     pub(crate) rounds: Vec<BenchRoundMeasurement>,
 }
 
@@ -117,6 +122,8 @@ pub(crate) struct BenchRoundMeasurement {
     pub(crate) answers: u64,
     /// Of all servers together.
     pub(crate) cpu_s: f64,
+    /// Of the server that used most.
+    pub(crate) busiest_cpu_s: f64,
     pub(crate) written_bytes: u64,
     /// How often they synced their logs, if they say so.
     pub(crate) syncs: Option<f64>,
@@ -229,6 +236,7 @@ impl BenchComparisonSession<'_> {
                 load: case.name,
                 servers: self.fleets[fleet].name.clone(),
                 fleet,
+                is_steadfast: self.fleets[fleet].kind == BenchedSystemKind::Steadfast,
                 rounds: Vec::new(),
             }));
         }
@@ -272,8 +280,8 @@ impl BenchComparisonSession<'_> {
         let load = LoadSpec { options, rate: whole.map(|it| it / 2.0), ..self.flags.load_for_case(case) };
         let (usage, syncs) = (fleet.resource_usage()?, fleet.log_sync_count());
         let outcome = load.run(&target, self.site.stop, |_| {})?;
-        let (used, synced) = (fleet.resource_usage()?.since(usage), fleet.log_sync_count());
-        Ok(BenchRoundMeasurement::new(&outcome, used, synced.zip(syncs).map(|(after, before)| after - before)))
+        let (used, synced) = (fleet.resource_usage()?.since(&usage), fleet.log_sync_count());
+        Ok(BenchRoundMeasurement::new(&outcome, &used, synced.zip(syncs).map(|(after, before)| after - before)))
     }
 }
 
@@ -292,7 +300,7 @@ pub(crate) fn request_options(value_bytes: usize) -> LoadRequestOptions {
 }
 
 impl BenchRoundMeasurement {
-    fn new(outcome: &LoadResult, used: ProcessUsage, syncs: Option<f64>) -> Self {
+    fn new(outcome: &LoadResult, used: &ProcessUsage, syncs: Option<f64>) -> Self {
         let all = outcome.tally.combined_latencies();
         let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
         let failures = outcome.tally.failures.iter();
@@ -301,7 +309,8 @@ impl BenchRoundMeasurement {
             p50_us: us(0.5),
             p99_us: us(0.99),
             answers: outcome.tally.success_count() + outcome.tally.warm_up_count,
-            cpu_s: used.cpu_s,
+            cpu_s: used.cpu_s.iter().sum(),
+            busiest_cpu_s: used.cpu_s.iter().copied().fold(0.0, f64::max),
             written_bytes: used.disk_written_bytes,
             syncs,
             generator: outcome.generator_cpus,
@@ -327,13 +336,14 @@ impl ComparisonRow {
         let syncs: Option<f64> = self.rounds.iter().map(|round| round.syncs).sum();
         let syncs = syncs.map(|_| format_three_digits(self.mean_per_response(|it| it.syncs.unwrap_or_default())));
         format!(
-            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
             self.load,
             self.servers,
             format_with_commas(units::round_to_u64(self.median(|it| it.requests_per_second))),
             latency(self.median(|it| it.p50_us)),
             latency(self.median(|it| it.p99_us)),
             format!("{} us", format_three_digits(1e6 * self.mean_per_response(|it| it.cpu_s))),
+            format!("{} us", format_three_digits(1e6 * self.mean_per_response(|it| it.busiest_cpu_s))),
             units::format_bytes(self.mean_per_response(|it| it.written_bytes as f64)),
             syncs.unwrap_or_else(|| "-".to_owned()),
             100.0 * self.median(|it| it.generator),
@@ -348,15 +358,18 @@ impl ComparisonRow {
         };
         let rates = quotients(|it| it.requests_per_second);
         let (least, most) = (rates.iter().copied().fold(f64::MAX, f64::min), rates.iter().copied().fold(0.0, f64::max));
-        let cpu = self.mean_per_response(|it| it.cpu_s) / other.mean_per_response(|it| it.cpu_s).max(1e-9);
+        let cpu = |value: fn(&BenchRoundMeasurement) -> f64| {
+            format_three_digits(self.mean_per_response(value) / other.mean_per_response(value).max(1e-9))
+        };
         format!(
-            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9}   rates from {} to {}\n",
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9}   rates from {} to {}\n",
             "",
             format!("  {} times", self.servers),
             format_three_digits(median(rates)),
             format_three_digits(median(quotients(|it| it.p50_us))),
             format_three_digits(median(quotients(|it| it.p99_us))),
-            format_three_digits(cpu),
+            cpu(|it| it.cpu_s),
+            cpu(|it| it.busiest_cpu_s),
             format_three_digits(least),
             format_three_digits(most),
         )
@@ -393,16 +406,13 @@ impl ComparisonReport {
         let names = self.rows.iter().map(|row| row.servers.chars().count());
         let width = names.max().unwrap_or_default() + "   times".len();
         text += &format!(
-            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
-            "load", "servers", "requests/s", "p50", "p99", "CPU/req", "disk/req", "syncs", "load gen"
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
+            "load", "servers", "requests/s", "p50", "p99", "CPU/req", "busiest", "disk/req", "syncs", "load gen"
         );
-        let mut first: Option<&ComparisonRow> = None;
-        for row in &self.rows {
-            let base = first.filter(|first| first.load == row.load);
+        for (at, row) in self.rows.iter().enumerate() {
             text += &row.to_text(width);
-            match base {
-                Some(base) => text += &base.format_ratios_row(row, width),
-                None => first = Some(row),
+            for ours in self.rows[..at].iter().filter(|it| it.is_steadfast && it.load == row.load) {
+                text += &ours.format_ratios_row(row, width);
             }
         }
         let mut failures = String::new();
@@ -436,6 +446,7 @@ mod tests {
             p99_us: 10.0 * p50_us,
             answers: units::round_to_u64(requests_per_second),
             cpu_s,
+            busiest_cpu_s: 0.5,
             written_bytes: 2048 * units::round_to_u64(requests_per_second),
             syncs: Some(requests_per_second / 20.0),
             generator: 0.25,
@@ -445,8 +456,13 @@ mod tests {
     }
 
     fn sample_comparison() -> ComparisonReport {
-        let row =
-            |servers: &str, rounds| ComparisonRow { load: "http-put", servers: servers.to_owned(), fleet: 0, rounds };
+        let row = |servers: &str, rounds| ComparisonRow {
+            load: "http-put",
+            servers: servers.to_owned(),
+            fleet: 0,
+            is_steadfast: servers == "steadfast",
+            rounds,
+        };
         let ours = vec![
             sample_round(8_000.0, 1_000.0, 0.8),
             sample_round(16_000.0, 500.0, 1.6),
@@ -477,10 +493,10 @@ mod tests {
         for line in [
             "medians of 3 rounds of 4.00 s; 10,000 keys, values of 256 bytes",
             "the disk syncs 4 KiB in 84 us (p50), 300 us (p99)",
-            "http-put steadfast 9,000 900 us 9.00 ms 100 us 2.00 KiB 0.05 25 %",
-            "http-put etcd 2,000 4.00 ms 40.0 ms 400 us 2.00 KiB - 25 %",
+            "http-put steadfast 9,000 900 us 9.00 ms 100 us 45.5 us 2.00 KiB 0.05 25 %",
+            "http-put etcd 2,000 4.00 ms 40.0 ms 400 us 214 us 2.00 KiB - 25 %",
             // 4, 8 and 3 times the rate; 0.25, 0.125 and 0.3 times the latency.
-            "steadfast times 4.00 0.25 0.25 0.25 rates from 3.00 to 8.00",
+            "steadfast times 4.00 0.25 0.25 0.25 0.212 rates from 3.00 to 8.00",
             "http-put etcd: 2 x 503 \\x07",
         ] {
             assert!(lines.iter().any(|it| it == line), "no {line:?} in\n{text}");

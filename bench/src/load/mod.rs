@@ -4,6 +4,7 @@
 //!   mod       one load: its threads, and their results per tick
 //!   worker    a thread that drives many clients
 //!   client    one client: its connections and its batch of requests
+//!   grpc      the same as `worker`, for clients that share connections
 //!   pace      when requests are due; polling
 //! ```
 
@@ -26,13 +27,16 @@ use crate::machine::{self, MachineBusyIdleCpuTimes};
 use crate::tally::LoadTally;
 use crate::target::LoadEndpointsAndLeaders;
 use crate::units::{self, format_with_commas};
+use crate::wire::etcd_grpc::EtcdGrpcCodec;
 use crate::wire::{LoadProtocol, LoadRequestCodec, LoadRequestOptions};
 
 mod client;
+mod grpc;
 mod pace;
 mod worker;
 
 use client::LoadClient;
+use grpc::GrpcLoadWorker;
 use pace::LoadPacingSchedule;
 use worker::{LoadWorker, LoadWorkerConfig};
 
@@ -191,7 +195,7 @@ impl LoadSpec {
             for worker in workers {
                 let end = end.clone();
                 // The receiver is this function, which outlives the thread.
-                scope.spawn(move || drop(end.send(worker.run_and_return_cpu_time())));
+                scope.spawn(move || drop(end.send(worker())));
             }
             drop(end);
             let mut ended = Vec::new();
@@ -239,26 +243,15 @@ impl LoadSpec {
         LoadPacingSchedule { start, measure_from, end, interval, remaining, taken: 0 }
     }
 
-    /// Builds the worker of thread number `thread`, with its share of clients and requests.
+    /// Builds the worker of thread number `thread`, with its share of clients and requests. It returns its CPU time.
     fn build_worker<'a>(
         &self,
         plan: LoadWorkerConfig<'a>,
         pace: &LoadPacingSchedule,
         thread: usize,
-    ) -> io::Result<LoadWorker<'a>> {
+    ) -> io::Result<Box<dyn FnOnce() -> io::Result<Nanos> + Send + 'a>> {
         let servers = &plan.target.endpoints;
         let (first, threads) = (thread as u64, self.threads as u64);
-        let links = if plan.target.leaders.is_some() { servers.len() } else { 1 };
-        let mut clients = Vec::new();
-        for number in (thread..self.connections).step_by(self.threads) {
-            let mut client = LoadClient::default();
-            for link in 0..links {
-                let server = (number + link) % servers.len();
-                let token = Token(clients.len() * links + link);
-                client.add_connection(server, servers[server].clone(), token);
-            }
-            clients.push(client);
-        }
         let part = LoadPacingSchedule {
             // Threads take turns in an open loop.
             start: pace.start + pace.interval.map_or(0, |it| units::round_to_u64(it * thread as f64)),
@@ -275,7 +268,30 @@ impl LoadSpec {
         };
         // The same keys in each run, so that all servers have the same work.
         let random = SmallRng::seed_from_u64(first);
-        LoadWorker::new(plan, part, (keys, random), (clients, links))
+        let numbers = (thread..self.connections).step_by(self.threads);
+        if self.options.protocol == LoadProtocol::EtcdGrpc {
+            let worker = GrpcLoadWorker {
+                config: plan,
+                codec: EtcdGrpcCodec::new(self.options.value_bytes),
+                schedule: part.into(),
+                keys: (keys, random).into(),
+                home_servers: numbers.map(|number| number % servers.len()).collect(),
+            };
+            return Ok(Box::new(|| worker.run_and_return_cpu_time()));
+        }
+        let links = if plan.target.leaders.is_some() { servers.len() } else { 1 };
+        let mut clients = Vec::new();
+        for number in numbers {
+            let mut client = LoadClient::default();
+            for link in 0..links {
+                let server = (number + link) % servers.len();
+                let token = Token(clients.len() * links + link);
+                client.add_connection(server, servers[server].clone(), token);
+            }
+            clients.push(client);
+        }
+        let worker = LoadWorker::new(plan, part, (keys, random), (clients, links))?;
+        Ok(Box::new(|| worker.run_and_return_cpu_time()))
     }
 }
 

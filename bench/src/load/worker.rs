@@ -24,7 +24,7 @@ use crate::wire::{
     ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
 };
 
-const RECONNECT_BACKOFF: Nanos = 100 * MILLISECOND;
+pub(super) const RECONNECT_BACKOFF: Nanos = 100 * MILLISECOND;
 const EVENTS_PER_POLL: usize = 1_024;
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -41,6 +41,12 @@ pub(super) struct LoadWorkerConfig<'a> {
     pub(super) shared_tally: &'a Mutex<LoadTally>,
     pub(super) tick: Nanos,
     pub(super) stop: &'a AtomicBool,
+}
+
+impl LoadWorkerConfig<'_> {
+    pub(super) fn timeout_failure(&self) -> LoadRequestFailure {
+        LoadRequestFailure::new(format!("no response within {}", units::format_latency(self.timeout)), "")
+    }
 }
 
 #[derive(Debug)]
@@ -130,7 +136,7 @@ impl<'a> LoadWorker<'a> {
         for id in 0..self.clients.len() {
             let client = &self.clients[id];
             if !client.is_idle() && client.batch_started + self.config.timeout <= now {
-                self.fail_batch_and_back_off(id, &self.timeout_failure(), now);
+                self.fail_batch_and_back_off(id, &self.config.timeout_failure(), now);
             }
         }
         self.publish_tally();
@@ -145,15 +151,11 @@ impl<'a> LoadWorker<'a> {
     fn fail_outstanding(&mut self) {
         if !self.config.stop.load(Ordering::Relaxed) {
             let lost: u64 = self.clients.iter().map(|it| it.pending_count_since(self.schedule.measure_from)).sum();
-            self.tally.record_failures(&self.timeout_failure(), lost);
+            self.tally.record_failures(&self.config.timeout_failure(), lost);
             let late = LoadRequestFailure::new("never sent", "the servers did not keep up with --rate");
             self.tally.record_failures(&late, self.schedule.overdue_count(clock::now()));
         }
         self.publish_tally();
-    }
-
-    fn timeout_failure(&self) -> LoadRequestFailure {
-        LoadRequestFailure::new(format!("no response within {}", units::format_latency(self.config.timeout)), "")
     }
 
     /// Starts a batch on each idle client, as long as requests are due.
@@ -340,15 +342,15 @@ impl<'a> LoadWorker<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct LoadResponseTallier {
-    measure_from: Nanos,
-    allow_misses: bool,
-    now: Nanos,
+pub(super) struct LoadResponseTallier {
+    pub(super) measure_from: Nanos,
+    pub(super) allow_misses: bool,
+    pub(super) now: Nanos,
 }
 
 impl LoadResponseTallier {
     /// `held`: where writes wait until enough replicas have them.
-    fn record(
+    pub(super) fn record(
         self,
         tally: &mut LoadTally,
         (asked, due): (ExpectedLoadResponseKind, Nanos),

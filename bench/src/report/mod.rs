@@ -224,6 +224,7 @@ impl ReportedLoadParameters {
         let protocol = match self.protocol {
             LoadProtocol::Http => "HTTP",
             LoadProtocol::Etcd => "etcd's JSON gateway",
+            LoadProtocol::EtcdGrpc => "etcd's gRPC API",
             LoadProtocol::Redis => "the Redis protocol",
         };
         let route = if self.route == LoadRoutingMode::Leader { ", each key at its leader" } else { "" };

@@ -1,4 +1,4 @@
-//! Starts the servers under test on this machine: steadfast, etcd and Redis.
+//! Starts the servers under test on this machine: steadfast, etcd, Valkey and Redis.
 
 mod fleet;
 mod process;

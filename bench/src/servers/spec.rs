@@ -7,7 +7,7 @@ use std::str::FromStr;
 pub(crate) enum BenchedSystemKind {
     Steadfast,
     Etcd,
-    /// A primary with two replicas, all of which sync each write before replying.
+    /// Redis or Valkey: a primary with two replicas, all of which sync each write before replying.
     Redis,
     /// One server without persistence.
     RedisStandalone,
@@ -38,9 +38,9 @@ impl FromStr for BenchServerSpec {
         let kind = match name {
             "steadfast" => BenchedSystemKind::Steadfast,
             "etcd" => BenchedSystemKind::Etcd,
-            "redis" => BenchedSystemKind::Redis,
+            "redis" | "valkey" => BenchedSystemKind::Redis,
             "bare" => BenchedSystemKind::Bare,
-            _ => return Err("it must be steadfast, etcd, redis or bare".to_owned()),
+            _ => return Err("it must be steadfast, etcd, valkey, redis or bare".to_owned()),
         };
         let mut spec = Self {
             name: text.to_owned(),
@@ -58,7 +58,7 @@ impl FromStr for BenchServerSpec {
             match key {
                 "binary" => spec.binary = Some(value.into()),
                 _ if kind != BenchedSystemKind::Steadfast => {
-                    return Err(format!("{} takes only binary=PATH", kind.name()));
+                    return Err(format!("{name} takes only binary=PATH"));
                 }
                 "shards" => spec.shards = value.parse().map_err(no_number)?,
                 "tls" => spec.tls = value.parse().or(Err("tls must be true or false"))?,
@@ -74,17 +74,6 @@ impl FromStr for BenchServerSpec {
             return Err("nodes must be 1, or 3 to 9, and shards at least 1".to_owned());
         }
         Ok(spec)
-    }
-}
-
-impl BenchedSystemKind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Steadfast => "steadfast",
-            Self::Etcd => "etcd",
-            Self::Redis | Self::RedisStandalone => "redis",
-            Self::Bare => "bare",
-        }
     }
 }
 

@@ -132,12 +132,16 @@ fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServ
     site.wait_until(&mut servers, "all members of etcd should be healthy", || {
         endpoints.iter().try_for_each(|member| member.http_request("/health", None, "").map(drop))
     })?;
-    Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::Etcd, route: None, endpoints }]))
+    Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::EtcdGrpc, route: None, endpoints }]))
 }
 
 /// With replicas, every server syncs each write before replying; without, nothing is persisted.
 fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u16) -> StartServersResult {
-    let program = find_program(spec, "redis-server", "install it: apt install redis-server")?;
+    let program = if spec.name.starts_with("valkey") {
+        find_program(spec, "valkey-server", "install it: micromamba install -c conda-forge valkey-server")?
+    } else {
+        find_program(spec, "redis-server", "install it: apt install redis-server")?
+    };
     let addresses = free_addresses(1 + replicas)?;
     let is_kept = if replicas == 0 { "no" } else { "yes" };
     let mut servers = Vec::new();

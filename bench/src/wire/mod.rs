@@ -1,9 +1,10 @@
 //! Request templates and minimal response validation.
 //!
 //! ```text
-//!   http    our own API: PUT and GET /v1/kv/{key}
-//!   etcd    the JSON gateway of etcd: /v3/kv/put and /v3/kv/range
-//!   redis   SET and GET, and WAIT behind writes if asked
+//!   http        our own API: PUT and GET /v1/kv/{key}
+//!   etcd        the JSON gateway of etcd: /v3/kv/put and /v3/kv/range
+//!   etcd_grpc   the same calls over gRPC
+//!   redis       SET and GET, and WAIT behind writes if asked
 //! ```
 //!
 //! A request is copied from a template, then its key and the start of its value are overwritten. A
@@ -16,6 +17,7 @@ use std::time::Duration;
 use crate::keys::{self, KEY_DIGITS, KeyDigits};
 
 pub(crate) mod etcd;
+pub(crate) mod etcd_grpc;
 pub(crate) mod http;
 pub(crate) mod redis;
 
@@ -23,12 +25,14 @@ const RESPONSE_OVERHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// What a server speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum LoadProtocol {
     /// The HTTP API of steadfast
     Http,
     /// The JSON gateway of etcd
     Etcd,
+    /// The gRPC API of etcd, without TLS or a login
+    EtcdGrpc,
     /// The Redis protocol, for steadfast, Redis or any compatible server
     Redis,
 }
@@ -47,6 +51,7 @@ pub(crate) struct LoadRequestOptions {
     pub(crate) timeout: Duration,
 }
 
+/// For gRPC it speaks to the gateway on the same port, as the probes before a load do.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadRequestCodec {
     protocol: LoadProtocol,
@@ -116,6 +121,12 @@ pub(crate) struct LoadResponseVerdictAndLength {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MalformedResponse(pub(crate) String);
 
+impl LoadProtocol {
+    pub(crate) fn is_etcd(self) -> bool {
+        matches!(self, Self::Etcd | Self::EtcdGrpc)
+    }
+}
+
 impl LoadRequestFailure {
     pub(crate) fn new(kind: impl Into<String>, example: impl Into<String>) -> Self {
         Self { kind: kind.into(), example: example.into() }
@@ -124,11 +135,11 @@ impl LoadRequestFailure {
 
 impl LoadRequestCodec {
     pub(crate) fn new(shape: &LoadRequestOptions, host: &str) -> Self {
-        let value = LoadValueTemplate::new(shape.value_bytes, shape.protocol == LoadProtocol::Etcd);
+        let value = LoadValueTemplate::new(shape.value_bytes, shape.protocol.is_etcd());
         let token = shape.token.as_deref();
         let (put, get) = match shape.protocol {
             LoadProtocol::Http => http::put_and_get_templates(host, token, shape.ttl, &value.encoded),
-            LoadProtocol::Etcd => etcd::put_and_get_templates(host, token, &value.encoded),
+            LoadProtocol::Etcd | LoadProtocol::EtcdGrpc => etcd::put_and_get_templates(host, token, &value.encoded),
             LoadProtocol::Redis => redis::set_and_get_templates(shape.ttl, &value.encoded),
         };
         let put = shape.command.map_or(put, |words| redis::command_template(words, &value.encoded));
@@ -154,7 +165,7 @@ impl LoadRequestCodec {
         let start = out.len();
         out.extend_from_slice(&template.bytes);
         let request = &mut out[start..];
-        if self.protocol == LoadProtocol::Etcd {
+        if self.protocol.is_etcd() {
             let key = etcd::base64_key_digits(digits);
             request[template.key_offset..][..key.len()].copy_from_slice(&key);
         } else {
@@ -177,7 +188,7 @@ impl LoadRequestCodec {
         let is_value = |body: &[u8], key: &KeyDigits| self.value.is_expected_value_for_key(body, key);
         let response = match self.protocol {
             LoadProtocol::Http => http::check_response(bytes, asked, is_value),
-            LoadProtocol::Etcd => etcd::check_response(bytes, asked, is_value),
+            LoadProtocol::Etcd | LoadProtocol::EtcdGrpc => etcd::check_response(bytes, asked, is_value),
             LoadProtocol::Redis => redis::check_reply(bytes, asked, self),
         }?;
         if response.is_none() && self.value.encoded.len() + RESPONSE_OVERHEAD_BYTES_MAX < bytes.len() {
@@ -252,7 +263,7 @@ mod tests {
                 let body = r#"{"code":"key-not-found","detail":"there is no such key"}"#;
                 format!("HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{body}", body.len())
             }
-            (LoadProtocol::Etcd, value) => {
+            (LoadProtocol::Etcd | LoadProtocol::EtcdGrpc, value) => {
                 let kvs = value.map(|it| format!(r#","kvs":[{{"key":"x","value":"{it}"}}],"count":"1""#));
                 let body = format!(r#"{{"header":{{"revision":"5"}}{}}}"#, kvs.unwrap_or_default());
                 let (first, second) = body.split_at(7);
