@@ -23,6 +23,20 @@ static ALLOCATOR: Mimalloc = Mimalloc;
 
 struct Mimalloc;
 
+#[cfg(test)]
+thread_local!(static ALLOCATIONS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+
+/// Returns how often this thread has allocated or resized a block.
+#[cfg(test)]
+pub(crate) fn allocation_count() -> u64 {
+    ALLOCATIONS.get()
+}
+
+fn count_allocation() {
+    #[cfg(test)]
+    ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+}
+
 /// Returns whether a block of this size has the alignment without asking for it.
 fn is_naturally_aligned(size: usize, align: usize) -> bool {
     align <= NATURAL_ALIGN_BYTES && align <= size
@@ -32,6 +46,7 @@ fn is_naturally_aligned(size: usize, align: usize) -> bool {
 // Callers promise that each pointer they pass came from this allocator and is still allocated.
 unsafe impl GlobalAlloc for Mimalloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_allocation();
         if is_naturally_aligned(layout.size(), layout.align()) {
             unsafe { mi_malloc(layout.size()).cast() }
         } else {
@@ -40,6 +55,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count_allocation();
         if is_naturally_aligned(layout.size(), layout.align()) {
             unsafe { mi_zalloc(layout.size()).cast() }
         } else {
@@ -48,6 +64,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count_allocation();
         if is_naturally_aligned(size, layout.align()) {
             unsafe { mi_realloc(block.cast(), size).cast() }
         } else {

@@ -1,7 +1,7 @@
 //! How `memory_limit`, the memory of the whole process, is divided (decision 34).
 //!
 //! ```text
-//!   | base | clients: a quarter | log | data | as much again: snapshots, the allocator |
+//!   | base | clients | log | data: four fifths of the rest | snapshots, the allocator |
 //! ```
 //!
 //! The default limit comes from the cgroups of the process: its container's or its service's.
@@ -10,6 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use procfs::process::Process;
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::pubsub::PubSubMemoryBudget;
@@ -17,9 +18,12 @@ use tokio::sync::Semaphore;
 
 /// The program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;
-/// Connections and their requests get 1/N of the limit.
+/// The limits on connections and their requests add up to 1/N of the limit. Half as much is set aside for them, since
+/// few connections hold what they may.
 const CLIENTS_DIVISOR: u64 = 4;
 const CLIENTS_BYTES_MAX: u64 = 1 << 30;
+/// What the smallest pools for large requests and replies hold together.
+const CLIENTS_BYTES_MIN: u64 = 96 << 20;
 /// Estimated memory per connection, without large requests.
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
@@ -35,8 +39,8 @@ pub(crate) const PERMIT_BYTES: usize = 1 << 10;
 /// Subscriptions, and unread messages, get at most 1/N of the limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
-/// Copies of the data to budget for: a replica holds two while it writes or installs a snapshot.
-const DATA_COPIES: u64 = 2;
+/// Of what remains, 1/N is kept for the allocator's waste and what snapshots retain. Writes slow down if that runs out.
+const SLACK_DIVISOR: u64 = 5;
 /// Data gets at least 1/N of the limit, even if that does not fit.
 const DATA_MIN_DIVISOR: u64 = 8;
 
@@ -125,7 +129,9 @@ fn client_budget_bytes(limit_bytes: u64) -> u64 {
 }
 
 fn available_data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
-    limit_bytes.saturating_sub(BASE_BYTES + client_budget_bytes(limit_bytes)).saturating_sub(log_bytes) / DATA_COPIES
+    let clients_bytes = client_budget_bytes(limit_bytes / 2).max(CLIENTS_BYTES_MIN);
+    let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + clients_bytes).saturating_sub(log_bytes);
+    rest_bytes - rest_bytes / SLACK_DIVISOR
 }
 
 pub(crate) fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
@@ -141,6 +147,12 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
         "a memory limit of {limit}MiB has room for {room}MiB of data, but memory_max is {data}MiB: under load \
          this node may exceed the limit; raise it, or lower memory_max or log_memory_bytes_max"
     ))
+}
+
+/// Returns the resident size of this process; 0 where the system does not say, so that nothing is slowed.
+pub(crate) fn resident_bytes() -> u64 {
+    let pages = Process::myself().and_then(|process| process.statm());
+    pages.map_or(0, |pages| pages.resident * procfs::page_size())
 }
 
 /// Limits from here on mean unlimited: cgroup v1 has no other way to say so.
@@ -184,7 +196,7 @@ mod tests {
             |data| NodeTuning { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeTuning::default() };
         assert_eq!(explain_overcommit(limit, &with(default_memory_max(limit, log))), None);
         let warning = explain_overcommit(limit, &with(900 << 20)).expect("too much");
-        assert!(warning.contains("1024MiB has room for 272MiB of data, but memory_max is 900MiB"));
+        assert!(warning.contains("1024MiB has room for 537MiB of data, but memory_max is 900MiB"));
     }
 
     #[test]

@@ -11,11 +11,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use steadfast_cli::launch::die_with_parent;
 use steadfast_raft::mutant::{self, Mutant};
+use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::node::{NodeConfig, NodeIo};
 use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::SledSnapshotStore;
 use steadfast_raft::sys::clock::SystemClock;
 use steadfast_raft::sys::disk::RealDisk;
+use steadfast_raft::sys::memory::ProcessMemory;
 use steadfast_raft::sys::net::{PeerAddress, TcpNetwork};
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, spawn, with_seed};
 use steadfast_raft::transport::exchange::ClientPorts;
@@ -133,9 +135,10 @@ async fn serve_node(
     let (data, thread_count) = (config.data.clone(), config.threads);
     let (next, sentinel) = (bootstrap_hint(&config), (config.sentinel_name.clone(), config.redis_advertise.clone()));
     let (redis_timeout, splits_multi_key) = (config.redis_timeout, config.redis_split_multi_key);
+    let consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
     let starting = async {
-        let (place, tls) = (data.clone(), tls.clone());
-        let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads)).await??;
+        let (place, tls, limit_bytes) = (data.clone(), tls.clone(), memory.limit_bytes);
+        let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
         let node = Node::start(node_config(config), seams).await;
         node.with_context(|| format!("the node on {} did not start", data.display()))
     };
@@ -161,7 +164,7 @@ async fn serve_node(
         let number = socket.local_addr().unwrap_or(address).port();
         let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: redis_timeout };
         let mut port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
-        port.splits_multi_key = splits_multi_key;
+        (port.splits_multi_key, port.consistency) = (splits_multi_key, consistency);
         if let (None, (name, Some(address))) = (cluster, &sentinel) {
             port.start_sentinel(name, &address.0);
         }
@@ -267,7 +270,12 @@ fn node_config(config: ValidatedConfig) -> NodeConfig {
 }
 
 /// The real clock, disk and network.
-fn production_io(data: &Path, tls: Option<TlsContext>, threads: RuntimeHandlePool) -> anyhow::Result<NodeIo> {
+fn production_io(
+    data: &Path,
+    tls: Option<TlsContext>,
+    threads: RuntimeHandlePool,
+    memory_limit_bytes: Option<u64>,
+) -> anyhow::Result<NodeIo> {
     let snapshots = SledSnapshotStore::open(&data.join("snapshots")).with_context(|| {
         format!(
             "the data directory {} cannot be used for snapshots; no data was changed; check its \
@@ -283,6 +291,8 @@ fn production_io(data: &Path, tls: Option<TlsContext>, threads: RuntimeHandlePoo
             None => Arc::new(TcpNetwork),
         },
         snapshots: Arc::new(snapshots),
+        memory: memory_limit_bytes
+            .map(|limit_bytes| ProcessMemory { limit_bytes, resident_bytes: memory::resident_bytes }),
         threads,
     })
 }

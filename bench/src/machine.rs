@@ -75,7 +75,7 @@ mod tests {
     fn process_cpu_and_memory_usage_is_read_from_the_os() {
         let own = i32::try_from(std::process::id()).expect("a pid");
         let usage = ProcessUsage::for_pids(&[own, own]).expect("it is there");
-        assert!(0 < usage.memory_bytes && usage.since(usage).cpu_s == 0.0);
+        assert!(0 < usage.memory_bytes && usage.since(&usage).cpu_s == [0.0; 2]);
         assert!(ProcessUsage::for_pids(&[i32::MAX]).is_err());
         assert!((0.0..=1.0).contains(&busy_fraction_since(MachineBusyIdleCpuTimes::now())));
     }

@@ -55,6 +55,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) redis_cluster: Option<SocketAddr>,
     pub(crate) redis_timeout: RedisTimeout,
     pub(crate) redis_split_multi_key: bool,
+    pub(crate) redis_lease_reads: bool,
     /// Where clients reach this node.
     pub(crate) http_advertise: PeerAddress,
     /// Where peers reach this node.
@@ -158,6 +159,7 @@ impl ConfigLayer {
             redis_cluster,
             redis_timeout,
             redis_split_multi_key: self.redis_split_multi_key.unwrap_or(false),
+            redis_lease_reads: self.redis_lease_reads.unwrap_or(false),
             http_advertise,
             peer_advertise,
             redis_advertise,
@@ -268,6 +270,7 @@ impl ConfigLayer {
             log_memory_bytes_max: log_memory,
             memory_bytes_max: self.memory_max.map(|ByteSizeSetting(bytes)| bytes).or(memory),
             request_limits: self.validated_request_limits(limit_bytes)?,
+            busy_requests_min: limits::BUSY_REQUESTS_MIN,
         })
     }
 

@@ -164,6 +164,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "true or false",
         "run `MSET`, `MGET`, `DEL`, `UNLINK`, `EXISTS` and `TOUCH` slot by slot: faster across shards, but not atomic",
     ),
+    setting_without_flag(
+        "redis_lease_reads",
+        "false",
+        "true or false",
+        "Redis connections [read by lease](redis.md#consistency): faster, but it relies on clocks",
+    ),
     setting_without_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
     setting_without_flag("election_ms_min", "400", "milliseconds", "minimum election timeout; at least 3 heartbeats"),
     setting_without_flag(

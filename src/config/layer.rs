@@ -28,8 +28,8 @@ STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the envi
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
 election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
 redis_timeout_ms (4000), redis_close_on_timeout (false), redis_split_multi_key (false),
-key_bytes_max (64KiB), value_bytes_max (32MiB), request_bytes_max (64MiB),
-command_args_max (1048576), transaction_commands_max (100000).
+redis_lease_reads (false), key_bytes_max (64KiB), value_bytes_max (32MiB),
+request_bytes_max (64MiB), command_args_max (1048576), transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
 
 SIGTERM transfers leadership and stops the node within 8 seconds; a second one stops it at once.";
@@ -157,6 +157,10 @@ pub(crate) struct ConfigLayer {
     #[arg(skip)]
     #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) redis_split_multi_key: Option<bool>,
+    /// Whether Redis connections read by lease, unless they choose otherwise.
+    #[arg(skip)]
+    #[serde(default, deserialize_with = "deserialize_bool")]
+    pub(crate) redis_lease_reads: Option<bool>,
     /// Milliseconds between a leader's heartbeats.
     #[arg(skip)]
     pub(crate) heartbeat_ms: Option<IntegerSetting>,
@@ -256,6 +260,7 @@ impl ConfigLayer {
             redis_timeout_ms: self.redis_timeout_ms.or(below.redis_timeout_ms),
             redis_close_on_timeout: self.redis_close_on_timeout.or(below.redis_close_on_timeout),
             redis_split_multi_key: self.redis_split_multi_key.or(below.redis_split_multi_key),
+            redis_lease_reads: self.redis_lease_reads.or(below.redis_lease_reads),
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),
             election_ms_max: self.election_ms_max.or(below.election_ms_max),

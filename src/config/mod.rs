@@ -169,6 +169,7 @@ mod tests {
             segments_max: 9,
             log_memory_bytes_max: 64 << 20,
             memory_bytes_max: Some(1 << 30),
+            busy_requests_min: limits::BUSY_REQUESTS_MIN,
             request_limits: limits::RequestLimits {
                 value_bytes_max: 2 << 20,
                 request_bytes_max: 9 << 20,
@@ -255,9 +256,11 @@ mod tests {
             let mib = |bytes: u64| bytes >> 20;
             (settings.memory_bytes_max.map(mib), mib(settings.log_memory_bytes_max))
         };
-        assert_eq!(bounds(4096, ""), (Some(1392), 192));
+        assert_eq!(bounds(4096, ""), (Some(2636), 192));
+        assert_eq!(bounds(1024, ""), (Some(537), 128));
+        assert_eq!(bounds(16384, ""), (Some(12057), 192));
         assert_eq!(bounds(4096, "memory_limit = \"512MiB\""), bounds(512, "memory_limit = \"1GiB\""));
-        assert_eq!(bounds(512, ""), (Some(112), 64));
+        assert_eq!(bounds(512, ""), (Some(204), 64));
         assert_eq!(bounds(8, ""), (Some(1), 8));
         assert_eq!(bounds(512, "log_memory_bytes_max = \"256MiB\""), (Some(64), 256));
         assert_eq!(bounds(512, "memory_max = \"1GiB\""), (Some(1024), 64), "who says so knows why");

@@ -88,7 +88,12 @@ impl PipelinedCall {
 
 impl ShardBatch {
     pub(super) fn new(shard: Option<ShardId>) -> Self {
-        Self { shard, commands: Vec::new(), bytes: 0, is_closed: false }
+        Self::with_commands(shard, Vec::new())
+    }
+
+    /// Returns a batch that gets no further commands, unless it has none yet.
+    pub(super) fn with_commands(shard: Option<ShardId>, commands: Vec<PipelinedCall>) -> Self {
+        Self { shard, is_closed: !commands.is_empty(), commands, bytes: 0 }
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -132,17 +137,19 @@ impl ShardBatch {
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
+    /// `calls` is an empty list to use meanwhile.
     pub(super) async fn execute(
-        mut self,
+        &mut self,
         port: &RedisPortState,
         sender: RespShardBatchExecutor<'_>,
-    ) -> (Self, ShardBatchOutcome) {
+        calls: &mut Vec<RedisCall>,
+    ) -> ShardBatchOutcome {
         let RespShardBatchExecutor { client, node, consistency, tracking } = sender;
         let has_overflow = !self.commands[0].overflow.is_empty();
         let is_logged = self.has_writes() || has_overflow;
         // They are lent, and put back below.
         let lend = |it: &mut PipelinedCall| RedisCall { args: std::mem::take(&mut it.call.args), ..it.call };
-        let mut calls: Vec<_> = self.commands.iter_mut().map(lend).collect();
+        calls.extend(self.commands.iter_mut().map(lend));
         calls.extend(self.commands[0].overflow.iter().cloned());
         let started = Instant::now();
         let deadline = started + port.timeout.duration;
@@ -153,7 +160,7 @@ impl ShardBatch {
             let outputs = Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await;
             outputs.map(|outputs| outputs.expect("it watches no keys"))
         } else {
-            node.run_calls(&mut calls, consistency, deadline).await.map(|response| response.body)
+            node.run_calls(calls, consistency, deadline).await.map(|response| response.body)
         };
         let count = self.commands.len();
         let outcome = match result {
@@ -173,21 +180,21 @@ impl ShardBatch {
         match &outcome {
             ShardBatchOutcome::Replies(outputs) => {
                 if let Some(tracking) = tracking {
-                    tracking.count_own_writes(&calls, outputs);
+                    tracking.count_own_writes(calls, outputs);
                 }
-                port.record_command_stats(&calls, outputs, client, started.elapsed())
+                port.record_command_stats(calls, outputs, client, started.elapsed())
             }
             ShardBatchOutcome::Failed(error) => {
                 let failed = |it: &PipelinedCall| {
                     RedisReply::from(port.request_error_to_redis_error(error, Some(it.slot), it.writes))
                 };
                 let outputs: Vec<_> = self.commands.iter().map(failed).collect();
-                port.record_command_stats(&calls, &outputs, client, started.elapsed());
+                port.record_command_stats(calls, &outputs, client, started.elapsed());
             }
             ShardBatchOutcome::TooLarge(_) => {}
         }
-        self.commands.iter_mut().zip(calls).for_each(|(command, call)| command.call = call);
-        (self, outcome)
+        self.commands.iter_mut().zip(calls.drain(..)).for_each(|(command, call)| command.call = call);
+        outcome
     }
 }
 

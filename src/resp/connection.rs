@@ -3,9 +3,10 @@
 //! ```text
 //!   read --> parser --> session: one pipeline of commands -------> replies --> sent, in pieces --> read
 //!    |                                                                          |
-//!    an idle client has no buffer                        a client that stops reading is dropped
+//!    an idle client has little                           a client that stops reading is dropped
 //! ```
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use steadfast_state::entry::call::RedisReply;
@@ -17,10 +18,12 @@ use super::backlog::ReadAheadStream;
 use super::capacity::ConnectionMemory;
 use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::parser::RespParser;
+use super::pipeline::CommandPipeline;
 use super::port::RedisPortState;
+use super::recycle::recycle_list;
 use super::session::RedisSession;
 use super::traffic::CountedStream;
-use super::wire::{BufferedRedisConnection, ParsedPipeline};
+use super::wire::BufferedRedisConnection;
 
 const PIPELINE_TOO_LONG: Failure = Failure::custom(
     "ERR the pipeline exceeds the memory for commands that wait: neither this command nor any later one was executed; \
@@ -57,16 +60,20 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut parser = RespParser::new(port.node.tuning().request_limits);
+    let (mut requests, mut pipeline) = (Vec::new(), CommandPipeline::default());
     loop {
         wire.stream.is_allowed = !session.needs_login();
-        let ParsedPipeline { requests, error: broken } = wire.parse_buffered(&mut parser, session.needs_login());
+        let parsed = wire.parse_buffered(&mut parser, session.needs_login(), &mut requests);
         let was_silent = requests.is_empty();
         if !was_silent {
             port.clients.touch_last_request_time(&wire.client);
-            session.execute_pipeline(requests, wire).await?;
+            session.execute_pipeline(requests.drain(..), &mut pipeline, wire).await?;
+            recycle_list(&mut requests);
+            pipeline.recycle();
+            wire.recycle_input();
             wire.memory.release_commands(parser.held_bytes(), session.transaction.reserve_and_return_shortfall());
         }
-        if let Some(error) = broken {
+        if let Err(error) = parsed {
             wire.replies.put(&RedisReply::Failed(error.to_string().into()), session.protocol);
             wire.send_replies(0).await?;
             wire.shutdown_and_discard_input().await;
@@ -79,7 +86,7 @@ where
         let deadline = session.login_deadline;
         if !wire.replies.is_empty() {
             wire.unmask_errors_if_pipeline_ends(&parser).await;
-            with_login_deadline(deadline, wire.send_replies(0)).await?;
+            with_login_deadline(deadline, || wire.send_replies(0)).await?;
         } else if was_silent && wire.stream.has_overflowed() {
             tracing::warn!(address = %wire.client.address(), "a pipeline exceeded the memory for commands that wait");
             wire.replies.put(&PIPELINE_TOO_LONG.into(), session.protocol);
@@ -88,7 +95,7 @@ where
             return Ok(());
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
-            with_login_deadline(deadline, wait_for_input(wire, session, &parser)).await?;
+            with_login_deadline(deadline, || wait_for_input(wire, session, &parser)).await?;
         }
         session.tracking.after_replies();
     }
@@ -106,7 +113,7 @@ async fn wait_for_input<S: AsyncRead + Unpin>(
     let has_messages = session.buffer_pubsub_messages(&mut wire.replies);
     let is_between_commands = parser.is_idle() && wire.is_input_consumed();
     let started = Instant::now();
-    let bytes = wire.read_input(parser.missing_bytes(), session.wait_for_pubsub_messages(has_messages)).await?;
+    let bytes = wire.read_input(parser.missing_bytes(), pin!(session.wait_for_pubsub_messages(has_messages))).await?;
     let now = Instant::now();
     if 0 < bytes {
         wire.read_at = now;
@@ -127,14 +134,14 @@ async fn wait_for_input<S: AsyncRead + Unpin>(
     Ok(())
 }
 
-/// Runs a step, unless the login deadline passes first.
-async fn with_login_deadline(
+/// Runs a step, unless the login deadline passes first. A future passed by value would be copied twice.
+async fn with_login_deadline<F: Future<Output = Result<(), RedisClientDisconnected>>>(
     deadline: Option<Instant>,
-    step: impl Future<Output = Result<(), RedisClientDisconnected>>,
+    step: impl FnOnce() -> F,
 ) -> Result<(), RedisClientDisconnected> {
     match deadline {
-        None => step.await,
+        None => step().await,
         Some(deadline) if deadline <= Instant::now() => Err(RedisClientDisconnected),
-        Some(deadline) => timeout_at(deadline, Box::pin(step)).await.or(Err(RedisClientDisconnected))?,
+        Some(deadline) => timeout_at(deadline, Box::pin(step())).await.or(Err(RedisClientDisconnected))?,
     }
 }

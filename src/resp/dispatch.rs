@@ -54,14 +54,14 @@ impl RedisSession {
     /// Executes pipelined commands and replies to each, in order.
     pub(super) async fn execute_pipeline(
         &mut self,
-        requests: Vec<RespRequest>,
+        requests: impl Iterator<Item = RespRequest>,
+        pipeline: &mut CommandPipeline,
         wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         self.log_out_if_revoked();
-        let mut pipeline = CommandPipeline::default();
         let mut libraries_synced = None;
         let mut fetched_scripts = BTreeSet::new();
-        let mut requests = requests.into_iter().peekable();
+        let mut requests = requests.peekable();
         while let Some(request) = requests.next() {
             self.fetch_missing_script(&request, &mut fetched_scripts).await;
             let dispatch = match request {
@@ -89,14 +89,14 @@ impl RedisSession {
                     if source_bytes == 0 || wire.memory.try_reserve_input(source_bytes) {
                         wire.memory.add_command_bytes(source_bytes);
                     } else {
-                        self.execute_queued_calls(&mut pipeline, wire).await?;
+                        self.execute_queued_calls(pipeline, wire).await?;
                     }
                 }
                 ClassifiedRedisCommand::Split(split) => pipeline.push_split(split),
                 ClassifiedRedisCommand::Refused(why) => pipeline.push_reply(why.into()),
                 ClassifiedRedisCommand::Blocking(call, wait) => {
                     // Later commands wait too.
-                    self.execute_queued_calls(&mut pipeline, wire).await?;
+                    self.execute_queued_calls(pipeline, wire).await?;
                     Box::pin(self.track_blocking(&call, wire)).await?;
                     wire.send_if_large(0).await?;
                     let mut reply = Box::pin(pop::execute_blocking(&call, wait, self, wire)).await?;
@@ -106,7 +106,7 @@ impl RedisSession {
                 }
                 ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
-                    self.execute_queued_calls(&mut pipeline, wire).await?;
+                    self.execute_queued_calls(pipeline, wire).await?;
                     Box::pin(self.execute_connection_commands(args, &mut requests, wire)).await?;
                     if self.has_quit {
                         return Ok(());
@@ -114,7 +114,7 @@ impl RedisSession {
                 }
             }
         }
-        self.execute_queued_calls(&mut pipeline, wire).await?;
+        self.execute_queued_calls(pipeline, wire).await?;
         if self.tracking.on.is_some() {
             Box::pin(self.finish_tracking(wire)).await;
         }
@@ -181,7 +181,8 @@ impl RedisSession {
             // A stale read could miss a write of its own pipeline, or a change that `WATCH` or tracking has already seen.
             let tracking = self.tracking.on.as_deref();
             let must_be_fresh = wire.has_written || self.transaction.is_watching() || tracking.is_some();
-            let consistency = if must_be_fresh { ReadConsistency::Linearizable } else { self.consistency };
+            let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+            let consistency = if self.allows_stale_reads && !must_be_fresh { stale } else { self.consistency };
             // This includes the values that an `MGET` has read so far.
             let kept = pipeline.buffered_reply_bytes();
             if let Some(read) = pipeline.take_large_read() {
@@ -240,7 +241,7 @@ impl RedisSession {
             let reply = pending.reply().await;
             let name = if is_keyword(&args[0], "PUBLISH") { "PUBLISH" } else { "SPUBLISH" };
             self.client.lock_details().command = name;
-            self.port.stats().count_connection_command(name, started.elapsed(), &reply);
+            self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
             wire.has_written |= may_be_applied(&reply);
             self.write_reply(&reply, wire);
         }
@@ -297,7 +298,7 @@ impl RedisSession {
         };
         drop(in_flight);
         if let Some(name) = command.map(|it| it.name).or_else(|| Some(CommandSpec::by_name(&args[0])?.1.name)) {
-            self.port.stats().count_connection_command(name, started.elapsed(), &reply);
+            self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
         }
         Ok(())
     }
@@ -315,7 +316,7 @@ impl RedisSession {
     fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
         if let Err(why) = COMMANDS.check_acl_for_command(self, &args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
-            self.port.stats().count_rejection(&args[0], &why);
+            self.port.counters.of_this_thread().count_rejection(&args[0], &why);
             return ClassifiedRedisCommand::Refused(why);
         }
         self.show_to_monitors(&args);
@@ -340,7 +341,7 @@ impl RedisSession {
                 None => ClassifiedRedisCommand::Batched(call),
             },
             Err(why) => {
-                self.port.stats().count_rejection(operation.name.as_bytes(), &why);
+                self.port.counters.of_this_thread().count_rejection(operation.name.as_bytes(), &why);
                 ClassifiedRedisCommand::Refused(why)
             }
         }

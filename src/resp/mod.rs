@@ -4,6 +4,7 @@
 //!   connection   bytes -> commands -> replies -> bytes       one task per client
 //!     parser       bytes -> arguments
 //!     wire         the socket and its buffers
+//!     recycle      the buffers that are kept between commands
 //!     dispatch     decides how each command runs
 //!     session      the connection's state
 //!     transaction  WATCH, MULTI, EXEC
@@ -18,7 +19,8 @@
 //!   port         state shared by connections
 //!     clients      connected clients
 //!     capacity     memory budgets for requests, replies and open transactions
-//!     stats        call counts and latencies: SLOWLOG, LATENCY
+//!     counters     call counts and latencies
+//!     slow_commands  SLOWLOG, LATENCY
 //!     cluster      the slot map for cluster clients
 //!     sentinel     the node that Sentinel clients are sent to
 //!     monitor      the commands that MONITOR shows
@@ -46,6 +48,7 @@ mod cluster;
 mod command;
 mod commands;
 mod connection;
+mod counters;
 mod dispatch;
 mod monitor;
 mod parser;
@@ -53,11 +56,12 @@ mod pipeline;
 mod pop;
 mod port;
 mod publish;
+mod recycle;
 mod reply;
 mod sentinel;
 mod session;
+mod slow_commands;
 mod split;
-mod stats;
 mod stream;
 mod subscriptions;
 mod tracking;

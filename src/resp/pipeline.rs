@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use futures_util::future::join_all;
+use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::RequestError;
@@ -29,6 +30,7 @@ use super::batch::{
 };
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
 use super::port::RedisPortState;
+use super::recycle::recycle_list;
 use super::reply::{ReplyBuffer, RespVersion};
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
 use crate::listener::SMALL_BYTES;
@@ -41,6 +43,8 @@ pub(super) struct CommandPipeline {
     /// Results by position, until they are sent.
     results: Vec<Option<RedisReply>>,
     replies: VecDeque<PipelinedReplyShape>,
+    /// Empty between rounds.
+    lent_calls: Vec<RedisCall>,
     /// The bytes of `results`.
     buffered_reply_bytes: usize,
     /// Most commands per round: few when reply memory is short.
@@ -52,6 +56,8 @@ pub(super) struct CommandPipeline {
     /// The position of a read that must be streamed. No later command runs before it.
     large_read_at: Option<usize>,
 }
+
+type ExecutedBatches = SmallVec<[(ShardBatch, ShardBatchOutcome); 1]>;
 
 /// A read that must be streamed.
 #[derive(Debug)]
@@ -80,6 +86,7 @@ impl Default for CommandPipeline {
             waiting: Vec::new(),
             results: Vec::new(),
             replies: VecDeque::new(),
+            lent_calls: Vec::new(),
             buffered_reply_bytes: 0,
             round_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
@@ -90,6 +97,17 @@ impl Default for CommandPipeline {
 }
 
 impl CommandPipeline {
+    /// Makes it as new, for a connection's next commands.
+    pub(super) fn recycle(&mut self) {
+        let Self { mut waiting, mut results, replies, mut lent_calls, .. } = std::mem::take(self);
+        let mut replies = Vec::from(replies);
+        recycle_list(&mut waiting);
+        recycle_list(&mut results);
+        recycle_list(&mut replies);
+        recycle_list(&mut lent_calls);
+        *self = Self { waiting, results, replies: replies.into(), lent_calls, ..Self::default() };
+    }
+
     /// Adds a call that names keys.
     pub(super) fn push_call(&mut self, call: RedisCall) {
         self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), call.null_arrays()));
@@ -150,13 +168,19 @@ impl CommandPipeline {
         sender: RespShardBatchExecutor<'_>,
         held: &mut ConnectionMemory,
     ) -> Result<(), ReplyBudgetExhausted> {
-        let mut batches = self.next_batches(port);
-        let executed = if batches.len() == 1 {
-            // The common case.
-            let batch = batches.pop().expect("there is one");
-            vec![batch.execute(port, sender).await]
-        } else {
-            join_all(batches.into_iter().map(|it| it.execute(port, sender))).await
+        let executed = match self.take_lone_command(port) {
+            Some(mut batch) => {
+                let outcome = batch.execute(port, sender, &mut self.lent_calls).await;
+                smallvec![(batch, outcome)]
+            }
+            None => {
+                let batches = self.next_batches(port);
+                let runs = batches.into_iter().map(|mut batch| async move {
+                    let outcome = batch.execute(port, sender, &mut Vec::new()).await;
+                    (batch, outcome)
+                });
+                ExecutedBatches::from_vec(join_all(runs).await)
+            }
         };
         let is_partial = |(batch, outcome): &(ShardBatch, ShardBatchOutcome)| matches!(outcome, ShardBatchOutcome::Replies(outputs) if outputs.len() < batch.commands.len());
         let goes_on = executed.iter().any(is_partial);
@@ -166,6 +190,13 @@ impl CommandPipeline {
             tokio::task::yield_now().await;
         }
         Ok(())
+    }
+
+    /// Takes the only command, which needs no grouping: most clients send one at a time.
+    fn take_lone_command(&mut self, port: &RedisPortState) -> Option<ShardBatch> {
+        let ([lone], None) = (&self.waiting[..], self.large_read_at) else { return None };
+        let CallPlacement::Shard(shard) = port.node.call_placement_fn()(&lone.call, lone.slot) else { return None };
+        Some(ShardBatch::with_commands(shard, std::mem::take(&mut self.waiting)))
     }
 
     /// Takes each shard's next commands.
@@ -221,11 +252,11 @@ impl CommandPipeline {
 
     fn store_results_or_requeue(
         &mut self,
-        executed: Vec<(ShardBatch, ShardBatchOutcome)>,
+        executed: ExecutedBatches,
         port: &RedisPortState,
         held: &mut ConnectionMemory,
     ) -> Result<(), ReplyBudgetExhausted> {
-        let mut found = Vec::new();
+        let mut found = SmallVec::<[_; 1]>::new();
         for (batch, outcome) in executed {
             match outcome {
                 ShardBatchOutcome::Replies(outputs) if batch.has_writes() => {
@@ -279,8 +310,11 @@ impl CommandPipeline {
     /// Records a batch's results, and requeues the commands without one.
     fn store_replies_and_requeue_rest(&mut self, mut batch: ShardBatch, outputs: Vec<RedisReply>) {
         let unanswered = batch.commands.split_off(outputs.len());
-        for (command, output) in batch.commands.into_iter().zip(outputs) {
+        for (command, output) in batch.commands.drain(..).zip(outputs) {
             self.set_result(command.position, output);
+        }
+        if self.waiting.capacity() == 0 {
+            self.waiting = batch.commands;
         }
         self.requeue(unanswered);
     }

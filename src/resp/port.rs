@@ -1,10 +1,11 @@
 //! State shared by a port's connections.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use steadfast_codec::types::Slot;
-use steadfast_raft::node::api::{ForwardingMode, RequestError};
+use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::BlockedClientQueues;
 use steadfast_raft::service::cross_shard::CallPlacement;
@@ -16,10 +17,11 @@ use tokio::time::Instant;
 use super::capacity::RedisPortMemoryBudgets;
 use super::clients::{RedisClientInfo, RedisClientRegistry};
 use super::cluster::HttpToRedisClusterPortOffset;
+use super::counters::PerThreadCounters;
 use super::monitor::MonitorRegistry;
 use super::reply;
 use super::sentinel::Sentinel;
-use super::stats::RedisPortStats;
+use super::slow_commands::{SlowCommands, SlowlogSettings};
 use super::tracking::table::TrackingTable;
 use super::traffic::TrafficCounters;
 use crate::access::Authenticator;
@@ -60,8 +62,13 @@ pub(crate) struct RedisPortState {
     pub(super) timeout: RedisTimeout,
     /// Whether `MSET` and the like are [split](super::split) although they could be atomic.
     pub(crate) splits_multi_key: bool,
+    /// How a new connection reads: linearizably, or by lease.
+    pub(crate) consistency: ReadConsistency,
     pub(super) began: Instant,
-    stats: Mutex<RedisPortStats>,
+    pub(super) counters: PerThreadCounters,
+    slow_commands: Mutex<SlowCommands>,
+    /// Quicker commands are not among those, and need not take their lock.
+    slow_from_us: AtomicU64,
 }
 
 impl RedisPortState {
@@ -77,6 +84,7 @@ impl RedisPortState {
         // Cluster clients get redirects.
         let route = if cluster.is_some() { ForwardingMode::Redirect } else { ForwardingMode::Proxy };
         let capacity = Arc::new(RedisPortMemoryBudgets::new(memory, node.unread_reply_bytes()));
+        let mut slow_commands = SlowCommands::default();
         Self {
             node: node.with_forwarding(route),
             authenticator,
@@ -93,7 +101,10 @@ impl RedisPortState {
             timeout,
             splits_multi_key: false,
             began: Instant::now(),
-            stats: Mutex::default(),
+            consistency: ReadConsistency::Linearizable,
+            counters: PerThreadCounters::new(node.threads().count()),
+            slow_from_us: slow_commands.settings_mut().recorded_from_us().into(),
+            slow_commands: slow_commands.into(),
         }
     }
 
@@ -107,8 +118,14 @@ impl RedisPortState {
         self.sentinel = Some(Sentinel::start(&self.node, name, address));
     }
 
-    pub(super) fn stats(&self) -> MutexGuard<'_, RedisPortStats> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn slow_commands(&self) -> MutexGuard<'_, SlowCommands> {
+        self.slow_commands.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn change_slowlog_settings(&self, change: impl FnOnce(&mut SlowlogSettings)) {
+        let mut slow_commands = self.slow_commands();
+        change(slow_commands.settings_mut());
+        self.slow_from_us.store(slow_commands.settings_mut().recorded_from_us(), Relaxed);
     }
 
     /// Records the results and the duration of a batch of calls.
@@ -119,12 +136,13 @@ impl RedisPortState {
         client: &RedisClientInfo,
         took: Duration,
     ) {
-        let at_ms = self.node.wall_ms();
         let last = calls.last().and_then(|call| CommandSpec::by_number(call.operation));
         client.lock_details().command = last.map_or("", |operation| operation.name);
-        let mut stats = self.stats();
-        stats.record_latency(calls, client, (at_ms, took), |call| self.crosses_shards(call));
-        calls.iter().zip(outputs).for_each(|(call, output)| stats.count_hits_and_misses(call, output));
+        self.counters.of_this_thread().count_batch(calls, outputs, took);
+        if Duration::from_micros(self.slow_from_us.load(Relaxed)) <= took {
+            self.slow_commands()
+                .record_latency(calls, client, (self.node.wall_ms(), took), |call| self.crosses_shards(call));
+        }
     }
 
     /// Whether a call needs several shards, or is a script that has needed them.

@@ -10,6 +10,8 @@ use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use super::recycle::recycle_buffer;
+
 /// Values of at least this size are sent without copying, which would be slower and double the memory.
 const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Most buffers per vectored write.
@@ -247,8 +249,7 @@ impl ReplyBuffer {
             self.pieces.pop_front();
         }
         if self.is_empty() {
-            // An idle connection needs no output buffer.
-            self.last = BytesMut::new();
+            recycle_buffer(&mut self.last);
             to.flush().await?;
         }
         Ok(written)

@@ -29,7 +29,10 @@ pub(super) struct RedisSession {
     pub(super) login: ClientLogin,
     /// When an unauthenticated client must have logged in.
     pub(super) login_deadline: Option<Instant>,
+    /// How it reads when it must see all acknowledged writes: linearizably, or by lease.
     pub(super) consistency: ReadConsistency,
+    /// Set by `READONLY`.
+    pub(super) allows_stale_reads: bool,
     pub(super) transaction: MultiState,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) tracking: ConnectionTracking,
@@ -45,13 +48,14 @@ impl RedisSession {
         let subscriptions = RedisSubscriptions::new(&port, &client);
         let transaction = MultiState::new(&port);
         Self {
+            consistency: port.consistency,
             port,
             client,
             protocol: RespVersion::default(),
             db: Database::ZERO,
             login,
             login_deadline,
-            consistency: ReadConsistency::default(),
+            allows_stale_reads: false,
             transaction,
             subscriptions,
             tracking: ConnectionTracking::default(),

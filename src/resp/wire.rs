@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::capacity::ConnectionMemory;
 use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::parser::{RespParser, RespProtocolError, RespRequest, args_memory_bytes};
+use super::recycle::recycle_buffer;
 use super::reply::ReplyBuffer;
 use crate::listener::{
     READ_BYTES, SMALL_BYTES, STALL_CHECK_INTERVAL, WRITE_TIMEOUT, drain_before_close, read_via_shared_buffer,
@@ -53,13 +54,6 @@ pub(super) struct BufferedRedisConnection<S> {
     closes_on_timeout: bool,
 }
 
-/// Pipelined commands, and the protocol error that follows them, if any.
-#[derive(Debug, Default)]
-pub(super) struct ParsedPipeline {
-    pub(super) requests: Vec<RespRequest>,
-    pub(super) error: Option<RespProtocolError>,
-}
-
 impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     pub(super) fn new(
         stream: S,
@@ -88,36 +82,39 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     }
 
     /// Parses as many buffered commands as there is memory for; one at a time before login, since the first may
-    /// authenticate the client.
-    pub(super) fn parse_buffered(&mut self, parser: &mut RespParser, needs_login: bool) -> ParsedPipeline {
-        let mut received = ParsedPipeline::default();
-        let most = if needs_login { 1 } else { limits::BATCH_CALLS_MAX };
-        while received.requests.len() < most {
+    /// authenticate the client. An error follows those commands.
+    pub(super) fn parse_buffered(
+        &mut self,
+        parser: &mut RespParser,
+        needs_login: bool,
+        requests: &mut Vec<RespRequest>,
+    ) -> Result<(), RespProtocolError> {
+        let (most, had_input) = (if needs_login { 1 } else { limits::BATCH_CALLS_MAX }, !self.input.is_empty());
+        while requests.len() < most {
             let room_bytes = self.memory.spare_command_bytes();
-            match parser.parse_next(&mut self.input, needs_login, room_bytes) {
-                Ok(Some(request)) => {
-                    if let RespRequest::Command(args) = &request {
-                        self.memory.add_command_bytes(args_memory_bytes(args));
-                    }
-                    received.requests.push(request);
+            if let Some(request) = parser.parse_next(&mut self.input, needs_login, room_bytes)? {
+                if let RespRequest::Command(args) = &request {
+                    self.memory.add_command_bytes(args_memory_bytes(args));
                 }
-                Ok(None) => {
-                    let needed_bytes = parser.command_memory_needed();
-                    if needed_bytes <= room_bytes || !self.memory.try_reserve_input(needed_bytes) {
-                        break;
-                    }
-                }
-                Err(error) => {
-                    received.error = Some(error);
+                requests.push(request);
+            } else {
+                let needed_bytes = parser.command_memory_needed();
+                if needed_bytes <= room_bytes || !self.memory.try_reserve_input(needed_bytes) {
                     break;
                 }
             }
         }
-        if self.input.is_empty() {
-            // An idle connection needs no input buffer.
-            self.input = BytesMut::new();
+        if had_input && requests.is_empty() {
+            self.recycle_input();
         }
-        received
+        Ok(())
+    }
+
+    /// Frees the input buffer if all of it was parsed, unless it is small and no command shares it any more.
+    pub(super) fn recycle_input(&mut self) {
+        if self.input.is_empty() {
+            recycle_buffer(&mut self.input);
+        }
     }
 
     /// Waits for more input and returns its length; 0 if there is a message to push, or if it is time to check for a

@@ -157,6 +157,7 @@ impl BenchCompareFlags {
         for round in 0..contest.flags.rounds {
             cases.iter().try_for_each(|case| contest.run_case_on_each_system(round, case, &mut say))?;
         }
+        contest.fleets.iter_mut().for_each(BenchServerFleet::stop_nodes);
         contest.rows.retain(|row| !row.rounds.is_empty());
         if contest.rows.is_empty() {
             contest.site.check_interrupted()?;

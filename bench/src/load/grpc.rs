@@ -138,7 +138,7 @@ async fn connect(endpoint: &ServerEndpoint) -> io::Result<SendRequest<Bytes>> {
     builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
     let (member, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
     // If it fails, so does each call, with its error.
-    drop(tokio::spawn(connection));
+    drop(tokio::runtime::Handle::current().spawn(connection));
     Ok(member)
 }
 

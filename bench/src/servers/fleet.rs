@@ -75,6 +75,16 @@ impl BenchServerFleet {
         metrics.sum()
     }
 
+    /// Lets steadfast nodes exit by themselves, since an instrumented build writes its profile only then.
+    pub(crate) fn stop_nodes(&mut self) {
+        if self.kind == BenchedSystemKind::Steadfast {
+            self.servers.iter_mut().for_each(|server| server.process.terminate());
+            for server in &mut self.servers {
+                server.process.wait();
+            }
+        }
+    }
+
     /// Restarts the last node gracefully and returns how long it took to be ready.
     pub(crate) fn measure_server_restart_time(&mut self, site: &BenchScratchSpace<'_>) -> Result<Nanos, BenchError> {
         let endpoint = self.listeners.first().and_then(|listener| listener.endpoints.last());

@@ -69,7 +69,7 @@ impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for LengthPrefixedListCodec {
     #[inline]
     fn get(&self, input: &mut impl ByteSource) -> Result<Vec<T>, DecodeError> {
         let count = self.decode_len(input)?;
-        input.read_items(count)
+        input.read_vec(count)
     }
 }
 
@@ -108,7 +108,7 @@ impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for LongListCodec {
     #[inline]
     fn get(&self, input: &mut impl ByteSource) -> Result<Vec<T>, DecodeError> {
         let count = self.decode_len(input)?;
-        input.read_items(count)
+        input.read_vec(count)
     }
 }
 

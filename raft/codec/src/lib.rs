@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //!
-//! 1. Decoding checks every length against the input, and allocates only for what it has read.
+//! 1. Decoding checks every length against the input, and allocates little beyond what it has read.
 //! 2. Decoding from [`Bytes`] does not copy byte strings, keys or values: they are slices of the
 //!    input. Copy one before keeping it for long, or it pins a whole receive buffer.
 //! 3. A tag or version keeps its meaning forever. An unknown one is an error, never skipped.
@@ -30,6 +30,9 @@ pub use self::formats::{
     MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,
     ValidatedListCodec, ValueWithCodec,
 };
+
+/// Most items of a list that memory is reserved for before they are read.
+pub const RESERVED_ITEMS_MAX: usize = 256;
 
 /// Why bytes could not be decoded. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -193,6 +196,16 @@ pub trait ByteSource: Sized {
 
     fn read_items<T: Decode, C: FromIterator<T>>(&mut self, count: usize) -> Result<C, DecodeError> {
         (0..count).map(|_| self.read()).collect()
+    }
+
+    /// Does the same into one allocation, unless the items are many.
+    #[inline]
+    fn read_vec<T: Decode>(&mut self, count: usize) -> Result<Vec<T>, DecodeError> {
+        let mut items = Vec::with_capacity(count.min(self.remaining_bytes().len()).min(RESERVED_ITEMS_MAX));
+        for _ in 0..count {
+            items.push(self.read()?);
+        }
+        Ok(items)
     }
 
     /// Reads a version byte, which must be `known`.

@@ -183,7 +183,9 @@ pub const OUTCOMES_BYTES_MAX: usize = 16 << 20;
 /// Longest time that a shard waits for clients that just got a reply, so that their next commands share its entry.
 pub const ROUND_WAIT_MAX: Duration = Duration::from_millis(2);
 /// It waits at most 1/N of the last entry's latency, within the precision of a millisecond timer.
-pub const ROUND_WAIT_DIVISOR: u32 = 4;
+pub const ROUND_WAIT_DIVISOR: u32 = 2;
+/// Reads or writes in one round from which a node counts as busy, and batches more.
+pub const BUSY_REQUESTS_MIN: usize = 8;
 /// Most linearizable reads of a shard that wait for their confirmation.
 pub const READS_WAITING_MAX: usize = 8_192;
 /// Most requests at a node that wait for a key to change: each holds a connection, and others need some too.
@@ -285,6 +287,8 @@ pub const APPENDS_INFLIGHT_BYTES_MAX: usize = 8 << 20;
 pub const APPENDS_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Longest time that a leader holds back a new commit index, in case the next entry can carry it to the followers.
 pub const COMMIT_HOLD: Duration = Duration::from_millis(5);
+/// How often a busy leader sends entries to followers that no quorum needs, and tells the others of commits.
+pub const SPARE_FOLLOWER_PERIOD: Duration = Duration::from_millis(20);
 /// How long a follower may take to store entries before the stream that sent them restarts. Longer than
 /// [`PEER_SILENCE_MAX`]: the connection usually fails first.
 pub const APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -377,6 +381,9 @@ pub const LOG_FOLLOWER_DIVISOR: u64 = 8;
 pub const LOG_SNAPSHOT_DIVISOR: u64 = 3;
 /// Entries already on disk may keep 1/N of the log's memory.
 pub const LOG_KEPT_DIVISOR: u64 = 3;
+/// Beyond these bytes they are kept only this long: new entries then reuse memory that is still in the processor's cache.
+pub const LOG_KEPT_BYTES_MIN: u64 = 2 << 20;
+pub const LOG_KEPT_TIME: Duration = Duration::from_millis(200);
 /// How long after a sync the log's writer defers records that nothing waits for, to batch them with the next entries.
 pub const LOG_LINGER: Duration = Duration::from_millis(5);
 /// Most appends whose entries stay in memory once they are on disk.

@@ -20,6 +20,7 @@ use crate::replica::RaftTimers;
 use crate::snapshot::SnapshotStore;
 use crate::sys::clock::Clock;
 use crate::sys::disk::Disk;
+use crate::sys::memory::ProcessMemory;
 use crate::sys::net::{PeerAddress, PeerNetwork};
 use crate::sys::runtime::RuntimeHandlePool;
 use crate::transport::token::ClusterToken;
@@ -71,6 +72,8 @@ pub struct NodeTuning {
     /// Bytes of state past which writes that grow it are refused. `None`: no limit.
     pub memory_bytes_max: Option<u64>,
     pub request_limits: RequestLimits,
+    /// Reads or writes in one round from which the node batches more. Simulations, with few clients, lower it.
+    pub busy_requests_min: usize,
 }
 
 impl NodeTuning {
@@ -87,6 +90,8 @@ pub struct NodeIo {
     pub disk: Arc<dyn Disk>,
     pub net: Arc<dyn PeerNetwork>,
     pub snapshots: Arc<dyn SnapshotStore>,
+    /// `None`: it has no limit.
+    pub memory: Option<ProcessMemory>,
     /// Where shards and connections of clients run.
     pub threads: RuntimeHandlePool,
 }
@@ -113,6 +118,7 @@ impl Default for NodeTuning {
             segments_max: steadfast_codec::limits::SEGMENTS_MAX_DEFAULT,
             log_memory_bytes_max: steadfast_codec::limits::LOG_MEMORY_BYTES_DEFAULT,
             memory_bytes_max: None,
+            busy_requests_min: steadfast_codec::limits::BUSY_REQUESTS_MIN,
             request_limits: RequestLimits::DEFAULT,
         }
     }

@@ -9,6 +9,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder};
@@ -29,6 +30,14 @@ const BATCH_ENTRIES_MAX: usize = 32;
 /// An entry and, on the leader, the responder that waits for its replies.
 type EntryToApply = (CommittedEntry, Option<ApplyResponder<OpenraftTypeConfig>>);
 
+/// Why entries are no longer applied in place.
+enum Interruption {
+    /// This one is next.
+    SlowEntry(Box<EntryToApply>),
+    /// Memory is [short](super::write::headroom).
+    Pause(Duration),
+}
+
 impl StateMachineAdapter {
     pub(super) async fn apply_all(
         &self,
@@ -43,21 +52,23 @@ impl StateMachineAdapter {
                     steps = 0;
                     tokio::task::yield_now().await;
                 }
-                if let Some(slow) = self.apply_fast_entries(&mut batch, &mut steps)? {
-                    Box::pin(self.apply_slow_entry(slow)).await?;
+                match self.apply_fast_entries(&mut batch, &mut steps)? {
+                    Some(Interruption::SlowEntry(slow)) => Box::pin(self.apply_slow_entry(*slow)).await?,
+                    Some(Interruption::Pause(pause)) => Box::pin(tokio::time::sleep(pause)).await,
+                    None => {}
                 }
             }
         }
         Ok(())
     }
 
-    /// Applies entries in place until `steps` has used up the budget. Returns the next entry if it is slow.
+    /// Applies entries in place until `steps` has used up the budget.
     fn apply_fast_entries(
         &self,
         batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<OpenraftTypeConfig>>>,
         steps: &mut u64,
-    ) -> io::Result<Option<EntryToApply>> {
-        let (mut responses, mut slow) = (Vec::with_capacity(batch.len()), None);
+    ) -> io::Result<Option<Interruption>> {
+        let (mut responses, mut interruption) = (Vec::new(), None);
         let (mut content, began) = (self.replica.write_content(), Instant::now());
         while *steps < limits::QUICK_STEPS_MAX
             && let Some(item) = batch.next()
@@ -68,20 +79,27 @@ impl StateMachineAdapter {
             }
             let entry_steps = committed.command_batch().map_or(1, |entry| content.state.estimate_steps(entry));
             if limits::QUICK_STEPS_MAX < entry_steps {
-                slow = Some((committed, responder));
+                interruption = Some(Interruption::SlowEntry(Box::new((committed, responder))));
                 break;
             }
             *steps += entry_steps;
             let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
-            responses.extend(responder.map(|responder| (responder, replies)));
+            if let Some(responder) = responder {
+                responses.push((responder, replies));
+            } else if content.state.has_views()
+                && let Some(pause) = committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it))
+            {
+                interruption = Some(Interruption::Pause(pause));
+                break;
+            }
         }
         let progress = ApplyProgress::from_content(&content);
         // Unlock first: waiters lock the content while they hold the progress value.
         drop(content);
         self.publish_progress_and_reply(progress, began, responses);
-        Ok(slow)
+        Ok(interruption)
     }
 
     async fn apply_slow_entry(&self, (committed, responder): EntryToApply) -> io::Result<()> {

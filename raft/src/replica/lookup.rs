@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::Shard;
 use super::content::AppliedReplicaState;
-use super::read::coalesce::SharedReplyQueueError;
+use super::read::coalesce::CoalescingError;
 use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
 use crate::mutant::Mutant;
@@ -207,11 +207,11 @@ impl Shard {
         query: &Q,
         deadline: Instant,
     ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
-        if self.is_leader() || !Mutant::FollowerRead.is_enabled() {
-            self.linearizable_barrier(deadline).await?;
-        }
+        let is_checked = !Mutant::FollowerRead.is_enabled() || self.is_leader();
+        let mut confirmed_at = if is_checked { self.linearizable_barrier(deadline).await? } else { None };
         loop {
-            match self.look_up_unlocked(query, |_| self.time().next_stamp(&self.voter_sets()), deadline).await? {
+            let stamp = confirmed_at.take();
+            match self.look_up_unlocked(query, move |_| stamp.or_else(|| self.next_stamp()), deadline).await? {
                 Ok((header, body)) => {
                     self.record_hits_for_eviction(query, &body);
                     return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));
@@ -227,22 +227,22 @@ impl Shard {
         query: &Q,
         deadline: Instant,
     ) -> Result<Option<ShardResponse<Q::Body>>, ShardReadError> {
-        let asked = async { self.inner.leases.request()?.wait().await };
-        match tokio::time::timeout_at(deadline, asked).await {
+        match tokio::time::timeout_at(deadline, self.inner.leases.request()).await {
             Ok(Ok(true)) => {
                 let (header, body) = self.read_local(query, deadline).await?;
                 self.record_hits_for_eviction(query, &body);
                 Ok(Some(ShardResponse::new(header, FreshnessGuarantee::Lease, body)))
             }
             Ok(Ok(false)) => Ok(None),
-            Ok(Err(SharedReplyQueueError::Overloaded)) => Err(ShardReadError::Overloaded),
-            Ok(Err(SharedReplyQueueError::Closed)) => Err(ShardReadError::Halted),
+            Ok(Err(CoalescingError::Overloaded)) => Err(ShardReadError::Overloaded),
+            Ok(Err(CoalescingError::Closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) => Err(ShardReadError::Deadline),
         }
     }
 
-    /// Waits until the local state reflects everything acknowledged or read before the call.
-    pub(crate) async fn linearizable_barrier(&self, deadline: Instant) -> Result<(), ShardReadError> {
+    /// Waits until the local state reflects everything acknowledged or read before the call. May return the leader's
+    /// time at a moment after the call.
+    pub(crate) async fn linearizable_barrier(&self, deadline: Instant) -> Result<Option<LogTime>, ShardReadError> {
         match tokio::time::timeout_at(deadline, self.confirm_and_wait_applied()).await {
             Ok(confirmed) => Ok(confirmed?),
             Err(_elapsed) => Err(ShardReadError::Deadline),
@@ -354,7 +354,7 @@ impl Shard {
 
     /// Counts the reads among logged calls as any others: as hits or misses, and as uses of their keys.
     pub(crate) fn count_reads_in_write_batch(&self, request: &WriteRequest, result: &WriteResult) {
-        if request.commands.len() != result.results().len() {
+        if request.commands.len() != result.results().len() || request.calls().all(RedisCall::is_write) {
             return;
         }
         let calls = request.calls().zip(result.call_replies());

@@ -5,14 +5,16 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::Stream;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
-use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision};
+use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision, ShardId};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
+use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
@@ -30,6 +32,7 @@ use super::time::ShardClock;
 use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
+use super::write::headroom::MemoryHeadroom;
 use crate::snapshot::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 
@@ -44,6 +47,7 @@ pub(crate) struct SharedReplicaState {
     bytes: AtomicU64,
     /// The node's total memory usage.
     pub(super) capacity: NodeMemoryCapacity,
+    pub(super) headroom: MemoryHeadroom,
     /// For `SCAN` in scripts.
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
@@ -98,6 +102,7 @@ impl SharedReplicaState {
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
             capacity,
+            headroom: MemoryHeadroom::default(),
             cursors: Arc::default(),
             recency: Mutex::default(),
             outcomes: Mutex::new(outcomes),
@@ -113,6 +118,32 @@ impl SharedReplicaState {
     pub(super) fn with_cursors(mut self, cursors: ShardScanCursors) -> Self {
         self.cursors = cursors.into();
         self
+    }
+
+    pub(super) fn with_headroom(mut self, headroom: MemoryHeadroom) -> Self {
+        self.headroom = headroom;
+        self
+    }
+
+    /// Returns how long to wait after proposing an entry, if views of the state use up the memory.
+    pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
+        let has_views = self.headroom.is_limited() && self.read_content().state.has_views();
+        has_views.then(|| self.headroom.pause_after(entry))?
+    }
+
+    /// Frees the state that a snapshot of `snapshot_bytes` is about to replace, unless both fit. The replica then owns no
+    /// slots and has no position, so it serves no read and saves no snapshot.
+    async fn make_room_for_snapshot(&self, snapshot_bytes: u64) -> io::Result<()> {
+        // Keys take more in memory than in a snapshot.
+        if self.group.shard == ShardId::META || self.headroom.has_room_for(self.state_bytes().max(2 * snapshot_bytes)) {
+            return Ok(());
+        }
+        let outdated = std::mem::take(&mut *self.write_content());
+        let free = move || {
+            drop(outdated);
+            Ok(())
+        };
+        self.thread.run(free).await
     }
 
     fn set_state_bytes(&self, bytes: u64) {
@@ -281,6 +312,10 @@ impl RaftStateMachine<OpenraftTypeConfig> for StateMachineAdapter {
     }
 
     async fn install_snapshot(&mut self, _meta: &MachineSnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        // With a limit, one shard at a time has a second version.
+        let is_limited = self.replica.headroom.is_limited();
+        let _turn = if is_limited { Some(self.snapshot_queue.acquire_for_log_pressure().await) } else { None };
+        self.replica.make_room_for_snapshot(snapshot.manifest().bytes).await?;
         let content = self.snapshots.install(snapshot).await.map_err(io::Error::other)?;
         self.time.observe_applied(content.state.now());
         self.replica.thread.drop_in_background(self.replica.replace_content(content));

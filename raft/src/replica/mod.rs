@@ -69,7 +69,7 @@ use self::log::RaftLogStore;
 use self::machine::{ApplyProgress, SharedReplicaState, StateMachineAdapter};
 use self::network::ReplicaNetwork;
 use self::outcomes::WriteOutcomes;
-use self::read::coalesce::{SharedReplyRequester, coalescing_channel};
+use self::read::coalesce::CoalescingQueue;
 use self::read::lease::{LeaderLeaseChecker, SuspendDetector};
 use self::read::linearizable::PendingReadQueue;
 use self::read::read_index::ReadIndexResponse;
@@ -82,6 +82,7 @@ use self::time::ShardClock;
 use self::types::OpenraftTypeConfig;
 use self::write::capacity::NodeMemoryCapacity;
 use self::write::eviction::EvictionBudgetAndReadTracker;
+use self::write::headroom::MemoryHeadroom;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
 use crate::sys::runtime::{self, Task, watch};
@@ -136,6 +137,7 @@ pub(crate) struct ShardOpenParams {
     pub snapshot_queue: SnapshotQueue,
     /// The node's memory usage and limit.
     pub capacity: NodeMemoryCapacity,
+    pub headroom: MemoryHeadroom,
     pub cursors: ShardScanCursors,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
@@ -163,8 +165,8 @@ struct ShardInner {
     long_reads: Arc<Semaphore>,
     /// Held while scripts are tried on a copy of the state.
     script_trial: Arc<tokio::sync::Mutex<()>>,
-    leases: SharedReplyRequester<bool>,
-    indexes: SharedReplyRequester<Option<ReadIndexResponse>>,
+    leases: CoalescingQueue<bool>,
+    indexes: CoalescingQueue<Option<ReadIndexResponse>>,
     freshness: StalenessTracker,
     network: ReplicaNetwork,
     restart_guard: RestartElectionGuard,
@@ -208,7 +210,7 @@ impl Shard {
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history);
-        let replica = Arc::new(replica.with_cursors(parts.cursors));
+        let replica = Arc::new(replica.with_cursors(parts.cursors).with_headroom(parts.headroom));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
             snapshots: snapshots.clone(),
@@ -227,9 +229,8 @@ impl Shard {
             Arc::clone(&time),
             Arc::clone(&counts),
             parts.pacer,
-            Arc::clone(&eviction),
+            (Arc::clone(&eviction), network.clone()),
         );
-        let ((leases, lease_asked), (indexes, index_asked)) = (coalescing_channel(), coalescing_channel());
         let suspend_detector = SuspendDetector::new(time.system_clock());
         let shard = Self {
             inner: Arc::new(ShardInner {
@@ -247,8 +248,8 @@ impl Shard {
                 reads: PendingReadQueue::new(parts.reads_wait),
                 long_reads: parts.long_reads,
                 script_trial: Arc::default(),
-                leases,
-                indexes,
+                leases: CoalescingQueue::new(Arc::default()),
+                indexes: CoalescingQueue::new(Arc::default()),
                 freshness: StalenessTracker::new(time.system_clock()),
                 network,
                 restart_guard,
@@ -266,10 +267,8 @@ impl Shard {
             }),
         };
         shard.attach_task(runtime::spawn(propose_loop.run()));
-        shard.attach_task(runtime::spawn(
-            LeaderLeaseChecker { shard: shard.clone(), suspend_detector }.run(lease_asked),
-        ));
-        shard.attach_task(runtime::spawn(read::read_index::run_read_index_loop(shard.clone(), index_asked)));
+        shard.attach_task(runtime::spawn(LeaderLeaseChecker { shard: shard.clone(), suspend_detector }.run()));
+        shard.attach_task(runtime::spawn(read::read_index::run_read_index_loop(shard.clone())));
         shard.spawn_background_tasks(parts.pressure, askers);
         Ok(shard)
     }
@@ -392,6 +391,8 @@ impl Shard {
         let tasks = std::mem::take(&mut *self.lock_tasks());
         tasks.iter().for_each(Task::abort);
         self.inner.reads.close();
+        self.inner.leases.close();
+        self.inner.indexes.close();
         // Nothing more is applied here, so key waiters must move to another replica.
         self.inner.replica.waits.wake_all();
         // A task may still run on another thread, and the caller may be about to erase the log.

@@ -6,7 +6,7 @@
 //!
 //! [`WriteOutcomes::find`] says `NotApplied` only if no entry that this replica's state reflects has that tag.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, Revision};
@@ -39,7 +39,8 @@ pub(crate) struct WriteOutcomes {
 #[derive(Debug)]
 struct SenderOutcomes {
     boot: BootNumber,
-    results: BTreeMap<u64, Option<AppliedResult>>,
+    /// Ascending. They mostly come in that order.
+    results: VecDeque<(u64, Option<AppliedResult>)>,
     bytes: usize,
     /// Results below this sequence may have been dropped.
     kept_from: u64,
@@ -79,7 +80,8 @@ impl WriteOutcomes {
         }
         sender.drop_below(id.sequence.saturating_sub(older_pending.into()));
         sender.bytes += approx_bytes(result.as_ref());
-        sender.results.insert(id.sequence, result);
+        let earlier = sender.results.iter().rposition(|(sequence, _)| *sequence < id.sequence);
+        sender.results.insert(earlier.map_or(0, |at| at + 1), (id.sequence, result));
         sender.last_applied_at = now;
     }
 
@@ -90,7 +92,7 @@ impl WriteOutcomes {
             let has_spare =
                 |it: &&mut SenderOutcomes| usize::from(Some(it.last_applied_at) == newest) < it.results.len();
             let Some(sender) = self.senders.values_mut().filter(has_spare).max_by_key(|it| it.bytes) else { return };
-            let oldest = *sender.results.keys().next().expect("it has one to spare");
+            let &(oldest, _) = sender.results.front().expect("it has one to spare");
             sender.drop_below(oldest + 1);
         }
     }
@@ -98,10 +100,11 @@ impl WriteOutcomes {
     /// Drops the results of senders that have been idle for longer than any request waits.
     pub(super) fn expire(&mut self) {
         for sender in self.senders.values_mut() {
-            if let Some(&newest) = sender.results.keys().next_back()
+            if let Some(&(newest, _)) = sender.results.back()
                 && limits::TIMEOUT_MAX < sender.last_applied_at.elapsed()
             {
                 sender.drop_below(newest + 1);
+                sender.results.shrink_to_fit();
             }
         }
     }
@@ -110,7 +113,7 @@ impl WriteOutcomes {
     pub(crate) fn find(&self, id: WriteId, sent_after: LogPosition) -> WriteOutcome<AppliedResult> {
         let sender = self.senders.get(&id.node).filter(|it| id.boot <= it.boot);
         let is_dropped = sender.is_some_and(|it| id.boot < it.boot || id.sequence < it.kept_from);
-        match sender.filter(|it| it.boot == id.boot).and_then(|it| it.results.get(&id.sequence)) {
+        match sender.filter(|it| it.boot == id.boot).and_then(|it| it.get(id.sequence)) {
             Some(result) => result.clone().map_or(WriteOutcome::Forgotten, WriteOutcome::Applied),
             None if is_dropped || Some(sent_after) < self.snapshot => WriteOutcome::Forgotten,
             None => WriteOutcome::NotApplied,
@@ -130,14 +133,19 @@ impl WriteOutcomes {
 
 impl SenderOutcomes {
     fn new(boot: BootNumber, now: Instant) -> Self {
-        Self { boot, results: BTreeMap::new(), bytes: 0, kept_from: 0, last_applied_at: now }
+        Self { boot, results: VecDeque::new(), bytes: 0, kept_from: 0, last_applied_at: now }
     }
 
     fn drop_below(&mut self, sequence: u64) {
         self.kept_from = self.kept_from.max(sequence);
-        while let Some(oldest) = self.results.first_entry().filter(|it| *it.key() < sequence) {
-            self.bytes -= approx_bytes(oldest.remove().as_ref());
+        while let Some((_, oldest)) = self.results.pop_front_if(|(oldest, _)| *oldest < sequence) {
+            self.bytes -= approx_bytes(oldest.as_ref());
         }
+    }
+
+    fn get(&self, sequence: u64) -> Option<&Option<AppliedResult>> {
+        let at = self.results.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok()?;
+        Some(&self.results[at].1)
     }
 }
 

@@ -60,6 +60,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+impl Shard {
+    /// Returns [`ShardClock::next_stamp`] for the current voters.
+    pub(crate) fn next_stamp(&self) -> Option<LogTime> {
+        self.time().next_stamp(&self.voter_sets())
+    }
+}
+
 /// Shortest time between two ticks of a shard.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Longest time until a deadline is rechecked: log time may run faster than this clock.

@@ -19,22 +19,23 @@
 //!   answer     1 | count u16 | (0, or 1 where nobody above that vote was voted for) ...
 //! ```
 
-use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use smallvec::{SmallVec, smallvec};
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReplicaId, Vote};
 use steadfast_codec::{ByteSink, Decode, DecodeError, Encode, layout};
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
 use crate::mutant::Mutant;
-use crate::replica::Shard;
 use crate::replica::read::confirm::QuorumCheck;
 use crate::replica::read::linearizable::ReadBatch;
 use crate::transport::frame::PeerRequestKind;
@@ -67,7 +68,7 @@ pub(crate) async fn run_read_confirmer(router: Arc<RequestRouter>) {
             Some(()) = late.next() => continue,
             () = router.replicas.wait_until_a_read_is_queued() => {}
         }
-        let taken: Vec<ReadBatch> = router.replicas.all().iter().filter_map(Shard::take_pending_reads).collect();
+        let taken = router.replicas.take_pending_reads();
         if taken.is_empty() {
             continue;
         }
@@ -88,35 +89,29 @@ pub(crate) async fn run_read_confirmer(router: Arc<RequestRouter>) {
     }
 }
 
-/// The requests sent to one peer, and its response.
-type PeerConfirmResponse = (Vec<VoteConfirmRequest>, Result<Bytes, PeerResponseError>);
-
 /// One quorum check, for the reads that were taken before it was sent.
 struct ReadConfirmRound {
     /// Groups that no majority has confirmed yet.
-    undecided: BTreeMap<GroupId, (ReadBatch, QuorumCheck)>,
+    undecided: Vec<(ReadBatch, QuorumCheck)>,
     /// Groups that openraft must confirm.
     needs_fallback: Vec<ReadBatch>,
     /// Requests not sent yet.
-    unsent: BTreeMap<NodeId, Vec<VoteConfirmRequest>>,
-    responses: FuturesUnordered<BoxFuture<'static, PeerConfirmResponse>>,
+    unsent: Vec<(NodeId, Questions)>,
+    unanswered: Vec<(Questions, PendingPeerResponse)>,
     /// The peer that confirmed last.
     confirmed_by: Option<NodeId>,
     deadline: Instant,
 }
 
+/// What one peer is asked.
+type Questions = SmallVec<[VoteConfirmRequest; 2]>;
+
 impl ReadConfirmRound {
     fn new(router: &RequestRouter, taken: Vec<ReadBatch>) -> Self {
         let deadline = Instant::now() + router.ctx.config.settings.timers().reply_timeout();
-        let responses = FuturesUnordered::new();
-        let mut round = Self {
-            undecided: BTreeMap::new(),
-            needs_fallback: Vec::new(),
-            unsent: BTreeMap::new(),
-            responses,
-            confirmed_by: None,
-            deadline,
-        };
+        let (needs_fallback, unsent, unanswered, confirmed_by) = Default::default();
+        let undecided = Vec::with_capacity(taken.len());
+        let mut round = Self { undecided, needs_fallback, unsent, unanswered, confirmed_by, deadline };
         for taken in taken {
             let Some(quorum_check) = taken.shard().new_quorum_check_if_leader() else {
                 round.needs_fallback.push(taken);
@@ -124,9 +119,13 @@ impl ReadConfirmRound {
             };
             let (group, term) = (taken.shard().group(), quorum_check.vote.term);
             for to in quorum_check.other_voters(taken.shard().replica_id()) {
-                round.unsent.entry(to.node()).or_default().push(VoteConfirmRequest { group, to, term });
+                let question = VoteConfirmRequest { group, to, term };
+                match round.unsent.iter_mut().find(|(node, _)| *node == to.node()) {
+                    Some((_, questions)) => questions.push(question),
+                    None => round.unsent.push((to.node(), smallvec![question])),
+                }
             }
-            round.undecided.insert(group, (taken, quorum_check));
+            round.undecided.push((taken, quorum_check));
         }
         round.release_confirmed_reads();
         round
@@ -137,7 +136,7 @@ impl ReadConfirmRound {
         let began = Instant::now();
         if let Some((node, since)) = *quickest
             && began < since + FASTEST_PEER_PERIOD
-            && self.undecided.values().all(|(_, check)| check.would_reach_quorum_with(node))
+            && self.undecided.iter().all(|(_, check)| check.would_reach_quorum_with(node))
         {
             self.send_requests(router, |to| to == node);
             self.collect_responses(began + HEDGE_DELAY).await;
@@ -151,12 +150,12 @@ impl ReadConfirmRound {
     }
 
     fn send_requests(&mut self, router: &RequestRouter, to: impl Fn(NodeId) -> bool) {
-        for (node, questions) in self.unsent.extract_if(.., |node, _| to(*node)) {
+        for (node, questions) in self.unsent.extract_if(.., |(node, _)| to(*node)) {
             let asked = router.ctx.transport().peer(node).and_then(|peer| {
                 peer.request(PeerRequestKind::Confirm, GroupId::default(), encode_confirm_request(&questions)).ok()
             });
             // Who cannot be asked says nothing.
-            self.responses.extend(asked.map(|waiting| await_peer_response(questions, waiting).boxed()));
+            self.unanswered.extend(asked.map(|waiting| (questions, waiting)));
         }
     }
 
@@ -166,8 +165,8 @@ impl ReadConfirmRound {
 
     /// Counts responses until all groups are decided, or until `until`.
     async fn collect_responses(&mut self, until: Instant) {
-        while !self.undecided.is_empty() {
-            let Ok(Some((questions, response))) = timeout_at(until, self.responses.next()).await else {
+        while !self.undecided.is_empty() && !self.unanswered.is_empty() {
+            let Ok((questions, response)) = timeout_at(until, poll_fn(|cx| self.poll_response(cx))).await else {
                 return;
             };
             match response.map(|body| decode_confirm_response(body, questions.len())) {
@@ -179,9 +178,19 @@ impl ReadConfirmRound {
         }
     }
 
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<(Questions, Result<Bytes, PeerResponseError>)> {
+        for at in 0..self.unanswered.len() {
+            if let Poll::Ready(response) = self.unanswered[at].1.poll_unpin(cx) {
+                return Poll::Ready((self.unanswered.remove(at).0, response));
+            }
+        }
+        Poll::Pending
+    }
+
     fn record_confirmations(&mut self, questions: &[VoteConfirmRequest], confirmed: &[bool]) {
-        for (question, confirmed) in questions.iter().zip(confirmed) {
-            if let (true, Some((_, quorum_check))) = (confirmed, self.undecided.get_mut(&question.group)) {
+        for (question, _) in questions.iter().zip(confirmed).filter(|(_, confirmed)| **confirmed) {
+            let group = self.undecided.iter_mut().find(|(taken, _)| taken.shard().group() == question.group);
+            if let Some((_, quorum_check)) = group {
                 quorum_check.add_confirmation(question.to);
                 self.confirmed_by = Some(question.to.node());
             }
@@ -190,12 +199,9 @@ impl ReadConfirmRound {
     }
 
     fn release_confirmed_reads(&mut self) {
-        let decided = self
-            .undecided
-            .extract_if(.., |_, (_, quorum_check)| quorum_check.is_confirmed() || Mutant::NoReadIndex.is_enabled());
-        for (_, (taken, _)) in decided {
-            taken.complete_confirmed();
-        }
+        let decided =
+            self.undecided.extract_if(.., |(_, check)| check.is_confirmed() || Mutant::NoReadIndex.is_enabled());
+        decided.for_each(|(taken, _)| taken.complete_confirmed());
     }
 
     /// Waits for the remaining responses, and leaves undecided groups to openraft.
@@ -204,18 +210,11 @@ impl ReadConfirmRound {
             join_all(std::mem::take(&mut self.needs_fallback).into_iter().map(ReadBatch::fall_back_to_openraft));
         let undecided = async {
             self.collect_responses(self.deadline).await;
-            let rest = std::mem::take(&mut self.undecided).into_values();
+            let rest = std::mem::take(&mut self.undecided).into_iter();
             join_all(rest.map(|(taken, _)| taken.fall_back_to_openraft())).await;
         };
         tokio::join!(unfit, undecided);
     }
-}
-
-async fn await_peer_response(
-    questions: Vec<VoteConfirmRequest>,
-    waiting: PendingPeerResponse,
-) -> (Vec<VoteConfirmRequest>, Result<Bytes, PeerResponseError>) {
-    (questions, waiting.await)
 }
 
 impl RequestRouter {

@@ -24,6 +24,7 @@ use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::offload::{OffloadTarget, RequestOffloader};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
@@ -104,7 +105,12 @@ fn decode_known_command(input: &mut Bytes) -> Result<LogCommand, DecodeError> {
 }
 
 impl RequestRouter {
-    pub(crate) async fn handle_forward(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) async fn handle_forward(
+        self: &Arc<Self>,
+        group: GroupId,
+        body: Bytes,
+        offloader: &RequestOffloader,
+    ) -> Result<Bytes, PeerRequestRefusal> {
         let Some(body) = self.large_requests.add(body)? else { return Ok(Bytes::new()) };
         let (request, left) = ForwardedRequest::decode(body)
             .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
@@ -114,7 +120,26 @@ impl RequestRouter {
             return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
         }
         let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
-        Ok(match &request {
+        let thread = match request {
+            ForwardedRequest::Get(_) | ForwardedRequest::Calls(_) | ForwardedRequest::Scan(_) => {
+                OffloadTarget::AnyThread
+            }
+            ForwardedRequest::Write(_) | ForwardedRequest::Keyless(_) | ForwardedRequest::Tagged(_) => {
+                OffloadTarget::InOrderOn(group.shard.0 as usize)
+            }
+            ForwardedRequest::Change(_)
+            | ForwardedRequest::MapVersion
+            | ForwardedRequest::Outcome(_)
+            | ForwardedRequest::Leader(_)
+            | ForwardedRequest::Participant(_) => OffloadTarget::InOrderOn(0),
+        };
+        let router = Arc::clone(self);
+        let serve = move || async move { router.serve_forwarded(group, &request, deadline).await };
+        Ok(offloader.run(&self.ctx.io.threads, thread, serve).await)
+    }
+
+    async fn serve_forwarded(&self, group: GroupId, request: &ForwardedRequest, deadline: Instant) -> Bytes {
+        match request {
             ForwardedRequest::Get(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Calls(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Write(it) => self.serve_and_encode(group, it, deadline).await,
@@ -128,7 +153,7 @@ impl RequestRouter {
             ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
-        })
+        }
     }
 
     /// Serves a request with the replica here, and returns the bytes of the verdict.

@@ -92,7 +92,7 @@ impl RequestRouter {
     /// Waits until every node of the cluster understands operations in its log.
     pub(crate) async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
         let known = |release: ReleaseVersion| ReleaseVersion::V0_2 <= release;
-        if known(self.ctx.routing_table().cluster_map().release()) {
+        if self.ctx.with_cluster_map(|map| known(map.release())) {
             return Ok(());
         }
         let mut tables = self.ctx.watch_routing_table();

@@ -11,7 +11,7 @@
 //! The local replica says who leads. Without one, the shard's nodes are tried in turn.
 //!
 //! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
-//! for the next leader, as long as a majority has room.
+//! for the next leader, as long as a majority has room. At a full log it waits for a snapshot to make room.
 //!
 //! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
 //! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
@@ -77,6 +77,11 @@ impl RequestRouter {
                 Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::DiskFull { node })))
                     if Instant::now() + RETRY_BACKOFF_MAX < deadline
                         && self.should_await_disk_full_handoff(&target, node, &mut full) =>
+                {
+                    None
+                }
+                Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::LogFull { .. })))
+                    if Instant::now() + 2 * RETRY_BACKOFF_MAX < deadline =>
                 {
                     None
                 }

@@ -110,7 +110,7 @@ impl Node {
 
     pub fn has_one_shard(&self) -> bool {
         // Shard 0 has no keys.
-        self.inner.ctx.routing_table().cluster_map().shards().len() == 2
+        self.inner.ctx.with_cluster_map(|map| map.shards().len() == 2)
     }
 
     /// Returns what places calls, as of now.

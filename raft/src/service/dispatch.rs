@@ -66,7 +66,7 @@ impl NodeInner {
         self: Arc<Self>,
         incoming: IncomingPeerRequest,
     ) -> BoxFuture<'static, Result<Bytes, PeerRequestRefusal>> {
-        let IncomingPeerRequest { from, kind, group, body } = incoming;
+        let IncomingPeerRequest { from, kind, group, body, offloader } = incoming;
         match kind {
             PeerRequestKind::Append => Box::pin(async move { self.handle_append(group, body).await }),
             PeerRequestKind::Vote | PeerRequestKind::PreVote | PeerRequestKind::TransferLeader => {
@@ -83,9 +83,11 @@ impl NodeInner {
                 Box::pin(async move { self.replica_or_refuse(group)?.handle_snapshot_fetch(kind, body).await })
             }
             PeerRequestKind::ReadIndex => {
-                Box::pin(async move { self.replica_or_refuse(group)?.handle_read_index(body).await })
+                Box::pin(async move { self.replica_or_refuse(group)?.handle_read_index(from, body).await })
             }
-            PeerRequestKind::Forward => Box::pin(async move { self.router.handle_forward(group, body).await }),
+            PeerRequestKind::Forward => {
+                Box::pin(async move { self.router.handle_forward(group, body, &offloader).await })
+            }
             PeerRequestKind::Transfer => Box::pin(async move { self.leaders.handle_transfer(group, body).await }),
             PeerRequestKind::Claim => Box::pin(async move { Ok(self.bootstrap.handle_claim(body).await?.encode()) }),
             PeerRequestKind::Release => {

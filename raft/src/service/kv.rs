@@ -10,6 +10,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Predicate, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::failure::FailureKind;
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
@@ -122,7 +123,7 @@ impl Node {
 
     /// Returns the release that all nodes run, as far as this one knows.
     pub(super) fn cluster_release(&self) -> ReleaseVersion {
-        self.inner.ctx.routing_table().cluster_map().release()
+        self.inner.ctx.with_cluster_map(ClusterMap::release)
     }
 
     /// Refuses what 0.2 lacks, such as long keys, databases and requests across shards, until all nodes know it

@@ -45,7 +45,7 @@ use crate::transport::link::PeerResponseError;
 const VERSION: u8 = 1;
 const VIEWS_MAX: usize = 256;
 /// The collections of a node's views may take 1/N of `memory_max`. A single one may be larger.
-const VIEWS_MEMORY_DIVISOR: u64 = 2;
+const VIEWS_MEMORY_DIVISOR: u64 = 4;
 /// How long a view is kept without a read: longer than a client may stall a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks for such views.

@@ -4,5 +4,6 @@
 pub mod clock;
 pub mod disk;
 pub(crate) mod job;
+pub mod memory;
 pub mod net;
 pub mod runtime;

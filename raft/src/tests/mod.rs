@@ -27,6 +27,7 @@ use crate::snapshot::{
 };
 use crate::sys::clock::SimClock;
 use crate::sys::disk::{Disk, SimDisk};
+use crate::sys::memory::ProcessMemory;
 use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::{self, RuntimeHandlePool};
@@ -37,10 +38,12 @@ use crate::transport::link::PeerResponseError;
 mod bootstrap;
 mod channels;
 mod cross_shard;
+mod deferral;
 mod eviction;
 mod failover;
 mod feed;
 mod forwarding;
+mod headroom;
 mod heavy;
 mod membership;
 mod namespaces;
@@ -202,6 +205,7 @@ async fn start_fresh_host(fabric: &SimNetwork, host: usize, odd: SimHostOptions)
 struct SimHostOptions {
     /// The shard whose snapshots cannot be read, and what the disk says.
     unreadable: Option<(ShardId, io::ErrorKind)>,
+    memory: Option<ProcessMemory>,
     memory_bytes_max: Option<u64>,
     /// What the log may keep in memory, if not what it may by default.
     log_memory_bytes_max: Option<u64>,
@@ -245,6 +249,7 @@ async fn start_host_with_options(
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let plain = plain.expect("there is room");
     let seams = NodeIo {
+        memory: odd.memory,
         threads: RuntimeHandlePool::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk,

@@ -25,6 +25,7 @@ use super::handshake::{self, HandshakeAcceptor};
 use super::hello::{
     self, ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage,
 };
+use super::offload::RequestOffloader;
 use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_disconnect_maybe_stop_node};
 use super::parts::ResponseSplitter;
 use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
@@ -216,6 +217,7 @@ async fn serve_inbound(
         large: ResponseSplitter::default(),
         running: FuturesUnordered::new(),
         running_bytes: 0,
+        offloader: RequestOffloader::default(),
         last_heard: Instant::now(),
         closing: inner.closing.subscribe(),
         receive_state: InboundDrainPhase::Open,
@@ -251,6 +253,7 @@ struct InboundPeerConnection<'a> {
     running: FuturesUnordered<BoxFuture<'static, CompletedPeerRequest>>,
     /// Bytes of their bodies.
     running_bytes: usize,
+    offloader: RequestOffloader,
     last_heard: Instant,
     closing: watch::LatestValueReceiver<bool>,
     receive_state: InboundDrainPhase,
@@ -357,7 +360,8 @@ impl InboundPeerConnection<'_> {
             }
         };
         let bytes = body.len();
-        let incoming = IncomingPeerRequest { from: self.remote.node, kind, group, body };
+        let incoming =
+            IncomingPeerRequest { from: self.remote.node, kind, group, body, offloader: self.offloader.clone() };
         let mut handling = (self.inner.callbacks.handle)(incoming);
         // Poll once immediately, so that what it enqueues keeps the order of arrival. Bypass tokio's budget: once a
         // burst exhausts it, channels with capacity report none, and the waiting requests then resume in any order.

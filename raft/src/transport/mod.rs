@@ -48,6 +48,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
+use self::offload::RequestOffloader;
 use crate::sys::net::{PeerAddress, PeerNetwork};
 use crate::sys::runtime::{self, Task, watch};
 
@@ -66,6 +67,7 @@ mod connect;
 pub mod hello;
 mod inbound;
 mod non_member;
+pub(crate) mod offload;
 mod outbound;
 mod parts;
 pub mod peer_state;
@@ -87,13 +89,15 @@ const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// Most distinct messages in that time.
 const LOGGED_MESSAGES_MAX: usize = 64;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct IncomingPeerRequest {
     /// The sender. Node 0: no id yet, only for [`PeerRequestKind::Claim`] and [`PeerRequestKind::Release`].
     pub from: NodeId,
     pub kind: PeerRequestKind,
     pub group: GroupId,
     pub body: Bytes,
+    /// That of its connection.
+    pub offloader: RequestOffloader,
 }
 
 /// Answers requests. It is called in the order of arrival, and each future is polled once before

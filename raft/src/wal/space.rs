@@ -22,6 +22,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
@@ -179,11 +180,12 @@ impl WalSharedCounters {
         EntryMemoryGuard { gauges: Arc::clone(self), bytes }
     }
 
-    /// Returns whether memory caches too many entries that are already on disk.
-    pub(super) fn is_cache_too_large(&self) -> bool {
+    /// Returns whether memory caches too many entries that are already on disk, of which the oldest has this age.
+    pub(super) fn is_cache_too_large(&self, age: Duration) -> bool {
         let held_bytes = self.memory_bytes.load(Ordering::Relaxed);
         let written_bytes = held_bytes.saturating_sub(self.queued_bytes.load(Ordering::Relaxed));
         self.memory_bytes_max / limits::LOG_KEPT_DIVISOR < written_bytes
+            || limits::LOG_KEPT_BYTES_MIN < written_bytes && limits::LOG_KEPT_TIME < age
     }
 
     pub(super) fn add_queued_bytes(&self, bytes: usize) {

@@ -38,8 +38,8 @@ pub(crate) struct WalWriter {
     is_stuck: bool,
     snapshot_demand: watch::LatestValueSender<GroupsDueForSnapshot>,
     caches: Arc<LogCachesByGroup>,
-    /// The changes whose entries may still be cached, in log order. The last ones are being written.
-    appended: VecDeque<(GroupId, u64)>,
+    /// The changes whose entries may still be cached, in log order, and when they came. The last ones are being written.
+    appended: VecDeque<(GroupId, u64, Instant)>,
     pub(super) wakeup: Arc<WalWriterWakeup>,
 }
 
@@ -259,19 +259,21 @@ impl WalWriter {
     fn add_record(&mut self, record: WalRecord, change: u64, done: Option<SyncCallback>) -> usize {
         let bytes = record.encoded_bytes_max();
         if let WalRecord::Append(group, _) = record {
-            self.appended.push_back((group, change));
+            self.appended.push_back((group, change, Instant::now()));
         }
         self.records.push(record);
         self.callbacks.extend(done);
         bytes
     }
 
-    /// Drops the oldest cached entries while the cache is too large. Everything dequeued is in its file, so they can be
-    /// read from there.
+    /// Drops the oldest cached entries while the cache is too large, or holds many that only a lagging follower would
+    /// need. Everything dequeued is in its file, so they can be read from there.
     fn trim_caches(&mut self) {
-        while (self.tail.gauges.is_cache_too_large() || limits::LOG_APPENDS_KEPT < self.appended.len())
-            && let Some((group, change)) = self.appended.pop_front()
+        let (gauges, now) = (&self.tail.gauges, Instant::now());
+        while let Some(&(group, change, came)) = self.appended.front()
+            && (gauges.is_cache_too_large(now - came) || limits::LOG_APPENDS_KEPT < self.appended.len())
         {
+            self.appended.pop_front();
             let cache = lock_or_panic(&self.caches).get(&group).map(Arc::clone);
             if let Some(cache) = cache {
                 lock_or_panic(&cache).evict_through_change_number(change);

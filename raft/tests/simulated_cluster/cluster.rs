@@ -379,6 +379,7 @@ fn random_settings(random: &mut Xoshiro256PlusPlus) -> NodeTuning {
         segment_bytes: [256, 512, 1024][random.random_range(0..3)] << 10,
         segments_max: random.random_range(2..5),
         log_memory_bytes_max: [512, 1024, 4096][random.random_range(0..3)] << 10,
+        busy_requests_min: [1, 2, 8][random.random_range(0..3)],
         ..NodeTuning::default()
     }
 }

@@ -165,6 +165,7 @@ impl SimMachine {
         let data = PathBuf::from("/data");
         let snapshots = open_snapshots(&disk, &data)?;
         let seams = NodeIo {
+            memory: None,
             threads: RuntimeHandlePool::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,

@@ -23,6 +23,7 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("CACHING", 1..=1, &[], Immediate(tracking::client_caching)),
+    RedisSubcommandSpec("CONSISTENCY", 0..=1, &[], Immediate(client_consistency)),
     RedisSubcommandSpec("GETNAME", 0..=0, &[], Immediate(client_getname)),
     RedisSubcommandSpec("GETREDIR", 0..=0, &[], Immediate(tracking::client_getredir)),
     RedisSubcommandSpec("ID", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.client.id)))),
@@ -70,12 +71,29 @@ pub(super) fn select(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 pub(super) fn handle_readonly_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.consistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+    it.session.allows_stale_reads = true;
     Ok(RedisReply::Done)
 }
 
 pub(super) fn handle_readwrite_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.consistency = ReadConsistency::default();
+    it.session.allows_stale_reads = false;
+    Ok(RedisReply::Done)
+}
+
+fn client_consistency(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    it.session.consistency = match it.args {
+        [] if it.session.allows_stale_reads => return Ok(text_reply("stale")),
+        [] if it.session.consistency == ReadConsistency::Lease => return Ok(text_reply("lease")),
+        [] => return Ok(text_reply("linearizable")),
+        [level] if is_keyword(level, "LINEARIZABLE") => ReadConsistency::Linearizable,
+        [level] if is_keyword(level, "LEASE") => ReadConsistency::Lease,
+        _ => {
+            return Err(
+                "the consistency is unchanged: it is LINEARIZABLE or LEASE; for stale reads, send READONLY".into()
+            );
+        }
+    };
+    it.session.allows_stale_reads = false;
     Ok(RedisReply::Done)
 }
 

@@ -22,7 +22,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
 ];
 
 fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.stats().reset_command_counters();
+    it.session.port.counters.reset();
     Ok(RedisReply::Done)
 }
 
@@ -31,7 +31,7 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let (pairs, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };
     let (mut policy, mut notify, mut own) = (None, None, Vec::new());
-    let mut tried = *port.stats().settings_mut();
+    let mut tried = *port.slow_commands().settings_mut();
     for [name, value] in pairs {
         if name.eq_ignore_ascii_case(b"maxmemory-policy") {
             let parsed = String::from_utf8_lossy(value).parse::<EvictionPolicy>();
@@ -56,10 +56,9 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if let Some(flags) = notify {
         port.node.set_notify_flags(flags).await;
     }
-    let mut stats = port.stats();
-    for (name, value) in own {
-        stats.settings_mut().set(name, value).expect("it has just fitted");
-    }
+    port.change_slowlog_settings(|settings| {
+        own.iter().for_each(|(name, value)| settings.set(name, value).expect("it has just fitted"));
+    });
     Ok(RedisReply::Done)
 }
 
@@ -92,7 +91,7 @@ fn unsettable_config_error(port: &RedisPortState, name: &Bytes, value: &[u8]) ->
 
 /// Returns the settings that clients rely on.
 fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> RedisReply {
-    let set = *port.stats().settings_mut();
+    let set = *port.slow_commands().settings_mut();
     let settings = [
         ("appendfsync", "always".to_owned()),
         ("appendonly", "yes".to_owned()),

@@ -27,9 +27,9 @@ const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
     ("Stats", true, write_stats_section),
     ("Replication", true, write_replication_section),
     ("CPU", true, write_cpu_section),
-    ("Commandstats", false, |port, lines| port.stats().write_commandstats(&mut lines.0)),
-    ("Errorstats", true, |port, lines| port.stats().write_errorstats(&mut lines.0)),
-    ("Latencystats", false, |port, lines| port.stats().write_latencystats(&mut lines.0)),
+    ("Commandstats", false, |port, lines| port.counters.sum().write_commandstats(&mut lines.0)),
+    ("Errorstats", true, |port, lines| port.counters.sum().write_errorstats(&mut lines.0)),
+    ("Latencystats", false, |port, lines| port.counters.sum().write_latencystats(&mut lines.0)),
     ("Cluster", true, |port, lines| {
         lines.add("cluster_enabled", u8::from(port.cluster.is_some()));
     }),
@@ -155,7 +155,7 @@ fn write_stats_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     lines.add("pubsub_channels", port.node.local_subscription_count(SubscriptionKind::Channel));
     lines.add("pubsub_patterns", port.node.local_subscription_count(SubscriptionKind::Pattern));
     lines.add("pubsubshard_channels", port.node.local_subscription_count(SubscriptionKind::ShardChannel));
-    port.stats().write_stats(&mut lines.0);
+    port.counters.sum().write_stats(&mut lines.0);
 }
 
 fn write_replication_section(port: &RedisPortState, lines: &mut InfoSectionText) {

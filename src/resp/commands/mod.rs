@@ -57,7 +57,7 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[username] password", "Authenticates with a token, or a username and password."),
     declare_command("CLIENT", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(client::SUBCOMMANDS)
-        .doc("CACHING|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|REPLY|SETINFO|SETNAME|TRACKING|TRACKINGINFO|UNBLOCK [...]",
+        .doc("CACHING|CONSISTENCY|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|REPLY|SETINFO|SETNAME|TRACKING|TRACKINGINFO|UNBLOCK [...]",
              "Inspects, configures and closes connections."),
     declare_command("CLUSTER", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Async(|it| Box::pin(server::cluster_command(it))))
         .doc("COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|REPLICAS|SHARDS|SLAVES|SLOTS [...]",

@@ -13,18 +13,28 @@ use crate::resp::reply::{count_reply, report_reply, text_reply, unknown_or_wrong
 
 #[rustfmt::skip]
 pub(super) const LATENCY: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec("DOCTOR", 0..=0, &[], Immediate(|it| Ok(report_reply(&it.session.port.stats().latency_doctor())))),
-    RedisSubcommandSpec("GRAPH", 1..=1, &[], Immediate(|it| it.session.port.stats().latency_graph(&it.args[0]))),
-    RedisSubcommandSpec("HISTOGRAM", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.stats().latency_histogram(it.args)))),
-    RedisSubcommandSpec("HISTORY", 1..=1, &[], Immediate(|it| Ok(it.session.port.stats().latency_history(&it.args[0])))),
-    RedisSubcommandSpec("LATEST", 0..=0, &[], Immediate(|it| Ok(it.session.port.stats().latency_latest()))),
-    RedisSubcommandSpec("RESET", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.stats().reset_latency_events(it.args)))),
+    RedisSubcommandSpec("DOCTOR", 0..=0, &[], Immediate(|it| Ok(report_reply(&it.session.port.slow_commands().latency_doctor())))),
+    RedisSubcommandSpec("GRAPH", 1..=1, &[], Immediate(|it| it.session.port.slow_commands().latency_graph(&it.args[0]))),
+    RedisSubcommandSpec("HISTOGRAM", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.counters.sum().latency_histogram(it.args)))),
+    RedisSubcommandSpec("HISTORY", 1..=1, &[], Immediate(|it| Ok(it.session.port.slow_commands().latency_history(&it.args[0])))),
+    RedisSubcommandSpec("LATEST", 0..=0, &[], Immediate(|it| Ok(it.session.port.slow_commands().latency_latest()))),
+    RedisSubcommandSpec("RESET", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.slow_commands().reset_latency_events(it.args)))),
 ];
 
 pub(super) const SLOWLOG: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec("GET", 0..=1, &[], Immediate(|it| it.session.port.stats().slowlog_get_reply(it.args.first()))),
-    RedisSubcommandSpec("LEN", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.port.stats().slow_log_len())))),
-    RedisSubcommandSpec("RESET", 0..=0, &[], Immediate(|it| Ok(it.session.port.stats().reset_slow_log()))),
+    RedisSubcommandSpec(
+        "GET",
+        0..=1,
+        &[],
+        Immediate(|it| it.session.port.slow_commands().slowlog_get_reply(it.args.first())),
+    ),
+    RedisSubcommandSpec(
+        "LEN",
+        0..=0,
+        &[],
+        Immediate(|it| Ok(count_reply(it.session.port.slow_commands().slow_log_len()))),
+    ),
+    RedisSubcommandSpec("RESET", 0..=0, &[], Immediate(|it| Ok(it.session.port.slow_commands().reset_slow_log()))),
 ];
 
 pub(super) fn role(_: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -35,7 +35,7 @@ pub(super) async fn handle_exec(
     let crosses_shards = session.transaction.crosses_shards(port);
     let executed = session.transaction.exec(port, &session.login.node).await;
     if crosses_shards {
-        port.stats().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
+        port.slow_commands().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
     }
     if let Some(flush) = &mut flush {
         flush.outcome = match &executed {

@@ -27,6 +27,7 @@ use crate::config::RedisTimeout;
 use crate::memory::ClientMemoryPools;
 
 mod access;
+mod allocations;
 mod channels;
 mod commands;
 mod cross_shard;
@@ -120,6 +121,7 @@ async fn start_node_with(token: ClusterToken, network: &SimNetwork, host: &str, 
     let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let seams = NodeIo {
+        memory: None,
         threads: RuntimeHandlePool::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk: Arc::clone(&disk),

@@ -1,5 +1,6 @@
 //! What clients learn of other nodes: Sentinel, the slot map, and the count of `PUBLISH`.
 
+use steadfast_raft::node::api::ReadConsistency;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -8,9 +9,9 @@ use crate::resp::HttpToRedisClusterPortOffset;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Nodes on the hosts `m0`, `m1` and so on, each with its plain port.
-struct RedisTestNodes {
+pub(super) struct RedisTestNodes {
     network: SimNetwork,
-    ports: Vec<Arc<RedisPortState>>,
+    pub(super) ports: Vec<Arc<RedisPortState>>,
 }
 
 fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffset>) -> RedisPortState {
@@ -23,7 +24,7 @@ fn open_port(node: &Node, cluster: Option<HttpToRedisClusterPortOffset>) -> Redi
     RedisPortState::new(node, Authenticator::new(AuditLog::default()).into(), 7501, settings)
 }
 
-fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
+pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(with_seed(7, async {
         let (network, mut ports) = (SimNetwork::new(7), Vec::new());
@@ -59,7 +60,7 @@ impl RedisTestNodes {
     }
 
     /// Returns the leader of the first shard, as a replica knows it.
-    fn leader(&self, at: usize) -> usize {
+    pub(super) fn leader(&self, at: usize) -> usize {
         self.ports[at].node.first_shard_route().unwrap().leader.unwrap().0 as usize - 1
     }
 
@@ -68,6 +69,29 @@ impl RedisTestNodes {
             self.network.partition(&format!("m{at}"), &format!("m{other}"));
         }
     }
+}
+
+#[test]
+fn lease_reads_need_no_peer_until_the_lease_ends() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let mut port = open_port(&nodes.ports[leader].node, None);
+        port.consistency = ReadConsistency::Lease;
+        let (mut by_setting, mut by_command) =
+            (RespTestClient::connect(&Arc::new(port)), RespTestClient::connect(&nodes.ports[leader]));
+        let replies = by_command.run_inline("CLIENT CONSISTENCY\r\nCLIENT CONSISTENCY lease\r\nSET k v").await;
+        assert_eq!(replies, "$12 linearizable +OK +OK");
+        let replies = by_setting.run_inline("READONLY\r\nCLIENT CONSISTENCY\r\nREADWRITE\r\nCLIENT CONSISTENCY").await;
+        assert_eq!(replies, "+OK $5 stale +OK $5 lease");
+        assert!(
+            by_setting.run_inline("CLIENT CONSISTENCY stale").await.starts_with("-ERR the consistency is unchanged")
+        );
+        nodes.cut_off(leader);
+        assert_eq!([by_setting.run_inline("GET k").await, by_command.run_inline("GET k").await], ["$1 v"; 2]);
+        let replies = by_command.run_inline("CLIENT CONSISTENCY LINEARIZABLE\r\nGET k").await;
+        assert!(replies.starts_with("+OK -"), "{replies}");
+        assert!(by_setting.run_inline("GET k").await.starts_with('-'));
+    });
 }
 
 #[test]

@@ -3,11 +3,13 @@
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::PeerAndHttpAddresses;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -37,6 +39,8 @@ pub(crate) struct NodeContext {
     transport: OnceLock<PeerTransport>,
     /// Empty until the map is known.
     table: watch::LatestValueSender<Arc<RoutingTable>>,
+    /// The same without a lock, since every request reads it.
+    current_table: ArcSwap<RoutingTable>,
     memory_refusal: Mutex<Option<LastOutOfMemoryRefusal>>,
 }
 
@@ -50,9 +54,19 @@ pub(crate) struct LastOutOfMemoryRefusal {
 
 impl NodeContext {
     pub(crate) fn new(config: NodeConfig, io: NodeIo, directory: DataDirectory) -> Self {
-        let (tasks, transport, table, memory_refusal) = Default::default();
+        let (tasks, transport, table, current_table, memory_refusal) = Default::default();
         let stalls = StallDetector::new(config.settings.heartbeat);
-        Self { config, io, directory: Arc::new(directory), tasks, stalls, transport, table, memory_refusal }
+        Self {
+            config,
+            io,
+            directory: Arc::new(directory),
+            tasks,
+            stalls,
+            transport,
+            table,
+            current_table,
+            memory_refusal,
+        }
     }
 
     /// Returns this node's id, or 0 while it belongs to no cluster. Takes no lock.
@@ -69,7 +83,12 @@ impl NodeContext {
     }
 
     pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
-        Arc::clone(&self.table.borrow())
+        self.current_table.load_full()
+    }
+
+    /// Reads the map, without the shared count of references that [`NodeContext::routing_table`] changes.
+    pub(crate) fn with_cluster_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> T {
+        read(self.current_table.load().cluster_map())
     }
 
     pub(crate) fn watch_routing_table(&self) -> watch::LatestValueReceiver<Arc<RoutingTable>> {
@@ -77,7 +96,10 @@ impl NodeContext {
     }
 
     pub(crate) fn set_routing_table(&self, table: RoutingTable) {
-        self.table.send_replace(Arc::new(table));
+        self.table.send_modify(|watched| {
+            *watched = Arc::new(table);
+            self.current_table.store(Arc::clone(watched));
+        });
     }
 
     /// Waits until the map has no such replica.

@@ -5,9 +5,10 @@
 //! join lock for the meta shard, and the task that follows the map for all others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
@@ -20,10 +21,12 @@ use super::context::NodeContext;
 use super::is_age_within;
 use crate::replica::log_time::PeerClockSamples;
 use crate::replica::network::ReplicaNetwork;
+use crate::replica::read::linearizable::ReadBatch;
 use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::replica::snapshots::{RecoveredShardState, ShardRecoveryError, ShardSnapshots, fetch};
 use crate::replica::time::ShardClock;
 use crate::replica::write::capacity::NodeMemoryCapacity;
+use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::{Shard, ShardOpenParams, ShardStartError};
 use crate::transport::bootstrap::BootstrapClaim;
@@ -76,7 +79,8 @@ impl ReplicaAssignment {
 
 pub(crate) struct LocalReplicas {
     ctx: Arc<NodeContext>,
-    shards: RwLock<BTreeMap<ShardId, Shard>>,
+    /// Every request reads it, so without a lock.
+    shards: ArcSwap<BTreeMap<ShardId, Shard>>,
     /// Why replicas that should be here are not open.
     absent: Mutex<BTreeMap<ShardId, String>>,
     /// Locked while any log is erased.
@@ -94,12 +98,12 @@ pub(crate) struct LocalReplicas {
 impl LocalReplicas {
     pub(crate) fn new(ctx: Arc<NodeContext>, log_owners: LogOwnerReplicaByGroup) -> Self {
         Self {
-            shards: RwLock::default(),
+            shards: ArcSwap::default(),
             absent: Mutex::default(),
             log_owners: tokio::sync::Mutex::new(log_owners),
             clock_samples: Arc::default(),
             reads_wait: Arc::default(),
-            pacer: ProposalPacer::default(),
+            pacer: ProposalPacer::new(limits::ROUND_WAIT_MAX, ctx.config.settings.busy_requests_min),
             cursors: Arc::default(),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
             capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max),
@@ -109,7 +113,7 @@ impl LocalReplicas {
     }
 
     pub(crate) fn get(&self, shard: ShardId) -> Option<Shard> {
-        self.shards.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
+        self.shards.load().get(&shard).cloned()
     }
 
     pub(crate) fn get_by_group(&self, group: GroupId) -> Option<Shard> {
@@ -117,7 +121,14 @@ impl LocalReplicas {
     }
 
     pub(crate) fn all(&self) -> Vec<Shard> {
-        self.shards.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.shards.load().values().cloned().collect()
+    }
+
+    /// Takes the reads of all shards for a round of confirmation.
+    pub(crate) fn take_pending_reads(&self) -> Vec<ReadBatch> {
+        let taken: Vec<_> = self.shards.load().values().filter_map(Shard::take_pending_reads).collect();
+        self.pacer.record_read_round(taken.iter().map(ReadBatch::read_count).sum());
+        taken
     }
 
     /// Returns the shards whose replicas should be here and are not open.
@@ -188,8 +199,8 @@ impl LocalReplicas {
 
     /// Stops all replicas. The meta shard goes first, and with it the task that opens the others.
     pub(crate) async fn stop_all(&self) {
-        let pop = || self.shards.write().unwrap_or_else(PoisonError::into_inner).pop_first();
-        while let Some((_, shard)) = pop() {
+        while let Some(shard) = self.all().into_iter().next() {
+            self.set_replica(shard.group().shard, None);
             shard.stop().await;
         }
     }
@@ -232,17 +243,26 @@ impl LocalReplicas {
     /// second one open on the same log.
     pub(crate) async fn close(&self, shard: &Shard) {
         shard.stop().await;
-        self.shards.write().unwrap_or_else(PoisonError::into_inner).remove(&shard.group().shard);
+        self.set_replica(shard.group().shard, None);
     }
 
     fn lock_unopened(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
         self.absent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn insert(&self, shard: Shard) {
+    fn insert(&self, shard: &Shard) {
         let id = shard.group().shard;
         self.lock_unopened().remove(&id);
-        self.shards.write().unwrap_or_else(PoisonError::into_inner).insert(id, shard);
+        self.set_replica(id, Some(shard));
+    }
+
+    fn set_replica(&self, id: ShardId, replica: Option<&Shard>) {
+        self.shards.rcu(|shards| {
+            let mut shards = BTreeMap::clone(shards);
+            shards.remove(&id);
+            shards.extend(replica.map(|replica| (id, replica.clone())));
+            shards
+        });
     }
 
     /// Fetches a snapshot from whichever peer has one, then opens the replica.
@@ -328,12 +348,13 @@ impl LocalReplicas {
             long_reads: Arc::clone(&self.long_reads),
             snapshot_queue: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
+            headroom: MemoryHeadroom(self.ctx.io.memory),
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             history_bytes_max: self.ctx.routing_table().watch_history_bytes_per_shard(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
         let shard = self.ctx.io.threads.poll_in_runtime_context(thread, opening).await?;
-        self.insert(shard.clone());
+        self.insert(&shard);
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))
     }

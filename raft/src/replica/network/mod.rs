@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,16 +46,19 @@ use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
 use steadfast_codec::{CustomFieldCodec, DecodeError};
 use tokio::time::Instant;
 
+use self::deferral::ReplicationDeferral;
 use super::read::read_index::ReadIndexResponse;
 use super::rpc::messages::{check_target, decode_request, decode_response, encode_request, encode_response};
 use super::snapshots::snapshot_data::SnapshotData;
 use super::types::{OpenraftTypeConfig, RaftVote};
 use crate::replica::rpc::RaftWireFormat;
+use crate::replica::write::pacer::ProposalPacer;
 use crate::sys::runtime::watch;
 use crate::transport::PeerTransport;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::link::{PeerResponseError, PendingPeerResponse, RequestNotSent};
 
+mod deferral;
 mod snapshot;
 mod stream;
 
@@ -69,6 +72,7 @@ pub(crate) struct ReplicaNetwork {
     from: ReplicaId,
     on_data_loss: FollowerLostLogCallback,
     acks: FollowerAckTimes,
+    deferral: ReplicationDeferral,
     /// The highest commit index sent to other replicas.
     highest_commit_index_sent: Arc<AtomicU64>,
     /// The first entry that the log retains for followers, even if one needs earlier ones.
@@ -97,8 +101,18 @@ impl ReplicaNetwork {
         on_data_loss: FollowerLostLogCallback,
     ) -> Self {
         let (acks, highest_commit_index_sent) = (FollowerAckTimes::default(), Arc::default());
-        let (retained_from, awaited_commit) = Default::default();
-        Self { transport, group, from, on_data_loss, acks, highest_commit_index_sent, retained_from, awaited_commit }
+        let (deferral, retained_from, awaited_commit) = Default::default();
+        Self {
+            transport,
+            group,
+            from,
+            on_data_loss,
+            acks,
+            deferral,
+            highest_commit_index_sent,
+            retained_from,
+            awaited_commit,
+        }
     }
 
     /// Tells a node of a commit without [waiting for an entry to carry it](stream).
@@ -106,6 +120,11 @@ impl ReplicaNetwork {
         if node != self.from.node() {
             self.awaited_commit.send_replace((node, index));
         }
+    }
+
+    /// Takes note of the voters, which decide whose entries can be [deferred](deferral).
+    pub(crate) fn set_voters(&self, voter_sets: Vec<Vec<NodeId>>, pacer: &ProposalPacer) {
+        self.deferral.set_voters(self.from.node(), voter_sets, pacer);
     }
 
     /// Returns the lease duration of `node`: `own` for this node, else the one it announced.
@@ -417,8 +436,18 @@ pub(crate) struct SequenceNumberedInstant {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FollowerAckTimes {
     moments: Arc<AtomicU64>,
-    /// Per replica, the newest message it acknowledged: the vote sent with it, and a moment before it was sent.
-    newest_acks: Arc<Mutex<BTreeMap<ReplicaId, (Vote, SequenceNumberedInstant)>>>,
+    newest_acks: Arc<Mutex<BTreeMap<ReplicaId, FollowerAck>>>,
+}
+
+/// The newest message that a replica has acknowledged.
+#[derive(Clone, Copy, Debug)]
+struct FollowerAck {
+    /// The vote that it carried.
+    vote: Vote,
+    /// A moment before it was sent.
+    sent: SequenceNumberedInstant,
+    /// A moving average of the time until an acknowledgement.
+    latency: Duration,
 }
 
 impl FollowerAckTimes {
@@ -429,14 +458,26 @@ impl FollowerAckTimes {
 
     /// Records that `by` acknowledged a message sent after `before`.
     fn record_ack(&self, by: ReplicaId, vote: Vote, before: SequenceNumberedInstant) {
-        let mut followed = self.newest_acks.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = followed.entry(by).or_insert((vote, before));
-        *newest = (vote, before).max(*newest);
+        let (latency, mut acks) = (before.at.elapsed(), self.lock());
+        let ack = acks.entry(by).or_insert(FollowerAck { vote, sent: before, latency });
+        (ack.vote, ack.sent) = (vote, before).max((ack.vote, ack.sent));
+        ack.latency = (7 * ack.latency + latency) / 8;
     }
 
     /// Returns a moment before the newest message acknowledged by `by` was sent, if it carried `vote`.
     pub(crate) fn newest_ack(&self, by: ReplicaId, vote: Vote) -> Option<SequenceNumberedInstant> {
-        let followed = self.newest_acks.lock().unwrap_or_else(PoisonError::into_inner);
-        followed.get(&by).filter(|(with, _)| *with == vote).map(|(_, moment)| *moment)
+        self.lock().get(&by).filter(|ack| ack.vote == vote).map(|ack| ack.sent)
+    }
+
+    fn of_node(&self, node: NodeId, vote: Vote) -> Option<FollowerAck> {
+        let acks = self.lock();
+        acks.iter()
+            .filter(|(by, ack)| by.node() == node && ack.vote == vote)
+            .map(|(_, ack)| *ack)
+            .max_by_key(|it| it.sent)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, FollowerAck>> {
+        self.newest_acks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -20,6 +20,7 @@
 //! counts replies, but applies each to all requests up to the matched index. Leases count only messages that were
 //! themselves acknowledged (`FollowerAckTimes`), so none relies on an unsent one. The cost: a follower may apply an
 //! entry that much later than the leader. Heartbeats, which confirm a leader, take another path and are never held.
+//! A busy leader [defers](super::deferral) more.
 //!
 //! # Slow followers
 //!
@@ -81,7 +82,12 @@ pub(super) struct AppendPipeline<'s, S> {
     held: Option<AppendEntriesRequest<OpenraftTypeConfig>>,
     hold_timer: Pin<Box<Sleep>>,
     /// The commit index of the last request that was sent.
-    sent_commit: u64,
+    sent_commit: Option<RaftLogId>,
+    /// Until when requests with entries repeat it.
+    commit_deferred_until: Option<Instant>,
+    /// Whether entries are left in the log until `deferral_timer` expires.
+    is_deferring_entries: bool,
+    deferral_timer: Pin<Box<Sleep>>,
     /// Oldest first.
     sent: VecDeque<(InflightAppend, PendingPeerResponse)>,
     sent_bytes: usize,
@@ -121,7 +127,10 @@ where
             option,
             blocked: None,
             held: None,
-            sent_commit: 0,
+            sent_commit: None,
+            commit_deferred_until: None,
+            is_deferring_entries: false,
+            deferral_timer: Box::pin(sleep(Duration::ZERO)),
             hold_timer: Box::pin(sleep(Duration::ZERO)),
             sent: VecDeque::new(),
             sent_bytes: 0,
@@ -230,9 +239,41 @@ where
             ready!(pause.poll_unpin(cx));
             return Poll::Ready(self.blocked.take().map(|(request, _)| request));
         }
-        let next = ready!(self.poll_next_delaying_empty(cx));
-        self.sent_commit = next.as_ref().and_then(|it| it.leader_commit).map_or(self.sent_commit, |it| it.index);
-        Poll::Ready(next.map(|request| self.encode(&request)))
+        if self.is_deferring_entries && !self.is_commit_awaited() {
+            ready!(self.deferral_timer.poll_unpin(cx));
+        }
+        self.is_deferring_entries = false;
+        let Some(mut request) = ready!(self.poll_next_delaying_empty(cx)) else { return Poll::Ready(None) };
+        self.defer_if_busy(&mut request);
+        self.sent_commit = request.leader_commit.or(self.sent_commit);
+        Poll::Ready(Some(self.encode(&request)))
+    }
+
+    /// Defers the commit index of a request and the entries after it, as far as they can be.
+    fn defer_if_busy(&mut self, request: &mut AppendEntriesRequest<OpenraftTypeConfig>) {
+        // A follower that is catching up gets all at once.
+        let Some(last) = request.entries.last().map(|it| it.log_id).filter(|it| request.leader_commit <= Some(*it))
+        else {
+            return;
+        };
+        let (network, vote) = (&self.route.network, types::from_raft_vote(&request.vote));
+        if let Some(until) = network.deferral.defer_entries_until(self.route.to, vote, network.ack_times()) {
+            self.is_deferring_entries = true;
+            self.deferral_timer.as_mut().reset(until);
+        }
+        // Only if the commit of `last` is still to come: openraft announces each commit once.
+        let may_wait = request.leader_commit < Some(last) && !self.is_commit_awaited();
+        if may_wait && self.commit_deferred_until.is_some_and(|until| Instant::now() < until) {
+            request.leader_commit = self.sent_commit;
+        } else {
+            self.commit_deferred_until = network.deferral.defer_commits_until();
+        }
+    }
+
+    /// Whether the follower's node waits for a commit that it has not been sent.
+    fn is_commit_awaited(&self) -> bool {
+        let (node, index) = *self.route.network.awaited_commit.borrow();
+        node == self.route.to.node() && self.sent_commit.map_or(0, |it| it.index) < index
     }
 
     /// Returns the next request that need not be held, or whose hold has expired.
@@ -253,8 +294,7 @@ where
                 }
                 Poll::Ready(None) => self.input = None,
                 Poll::Pending if self.held.is_some() => {
-                    let (node, index) = *self.route.network.awaited_commit.borrow();
-                    if node != self.route.to.node() || index <= self.sent_commit {
+                    if !self.is_commit_awaited() {
                         ready!(self.hold_timer.poll_unpin(cx));
                     }
                     return Poll::Ready(self.held.take());

@@ -2,102 +2,165 @@
 //!
 //! The responder takes the waiting requests first, and only then computes the answer; later
 //! requests wait for the next one. So an answer is never older than its request.
+//!
+//! A request is a reference to the round that it has joined, so it allocates nothing, and only the first of a round
+//! wakes the responder.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use steadfast_codec::limits;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::Notify;
 
-#[derive(Clone, Debug)]
-pub(crate) struct SharedReplyRequester<T> {
-    queue: mpsc::Sender<oneshot::Sender<T>>,
+/// Requests that wait for the next answer. At most [`limits::READS_WAITING_MAX`] do.
+#[derive(Debug)]
+pub(crate) struct CoalescingQueue<T> {
+    state: Mutex<QueueState<T>>,
+    /// Tells the responder of a new round.
+    wake: Arc<Notify>,
 }
 
 #[derive(Debug)]
-pub(crate) struct SharedReplyRequestReceiver<T> {
-    queue: mpsc::Receiver<oneshot::Sender<T>>,
+struct QueueState<T> {
+    next: Option<CoalescedRequests<T>>,
+    is_closed: bool,
 }
 
-/// Requests that share one response.
 #[derive(Debug)]
-pub struct SharedReplyWaiterBatch<T>(Vec<oneshot::Sender<T>>);
+struct Round<T> {
+    response: OnceLock<Result<T, CoalescingError>>,
+    answered: Notify,
+}
+
+/// Requests that share one response. If it is dropped without one, they fail.
+#[derive(Debug)]
+pub(crate) struct CoalescedRequests<T>(Arc<Round<T>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SharedReplyQueueError {
+pub(crate) enum CoalescingError {
     Overloaded,
     /// The responder is gone.
     Closed,
 }
 
-/// Returns the two ends. At most [`limits::READS_WAITING_MAX`] wait.
-pub(crate) fn coalescing_channel<T>() -> (SharedReplyRequester<T>, SharedReplyRequestReceiver<T>) {
-    let (sender, queue) = mpsc::channel(limits::READS_WAITING_MAX);
-    (SharedReplyRequester { queue: sender }, SharedReplyRequestReceiver { queue })
-}
-
-#[derive(Debug)]
-pub(crate) struct SharedReplyReceiver<T>(oneshot::Receiver<T>);
-
-impl<T> SharedReplyRequester<T> {
-    pub(crate) fn request(&self) -> Result<SharedReplyReceiver<T>, SharedReplyQueueError> {
-        let (waiter, response) = oneshot::channel();
-        match self.queue.try_send(waiter) {
-            Ok(()) => Ok(SharedReplyReceiver(response)),
-            Err(TrySendError::Full(_)) => Err(SharedReplyQueueError::Overloaded),
-            Err(TrySendError::Closed(_)) => Err(SharedReplyQueueError::Closed),
-        }
+impl<T: Clone> CoalescingQueue<T> {
+    /// Returns an empty queue. A responder that serves several shares `wake` between them.
+    pub(crate) fn new(wake: Arc<Notify>) -> Self {
+        Self { state: Mutex::new(QueueState { next: None, is_closed: false }), wake }
     }
-}
 
-impl<T> SharedReplyReceiver<T> {
-    /// Waits for a response that is computed after the request was made.
-    pub(crate) async fn wait(self) -> Result<T, SharedReplyQueueError> {
-        self.0.await.map_err(|_closed| SharedReplyQueueError::Closed)
-    }
-}
-
-impl<T: Clone> SharedReplyRequestReceiver<T> {
-    /// Waits for a request, then takes all that are queued. `None`: closed.
-    pub(crate) async fn next_batch(&mut self) -> Option<SharedReplyWaiterBatch<T>> {
-        let mut waiters = Vec::new();
-        match self.queue.recv_many(&mut waiters, limits::READS_WAITING_MAX).await {
-            0 => None,
-            _ => Some(SharedReplyWaiterBatch::new(waiters)),
+    /// Waits for a response that is computed after the call.
+    pub(crate) async fn request(&self) -> Result<T, CoalescingError> {
+        let round = self.join_next_round()?;
+        loop {
+            let answered = round.answered.notified();
+            if let Some(response) = round.response.get() {
+                return response.clone();
+            }
+            answered.await;
         }
     }
 
-    pub(crate) fn try_next_batch(&mut self) -> Option<SharedReplyWaiterBatch<T>> {
-        let mut waiters = Vec::new();
-        while let Ok(waiter) = self.queue.try_recv() {
-            waiters.push(waiter);
+    fn join_next_round(&self) -> Result<Arc<Round<T>>, CoalescingError> {
+        let mut state = self.lock();
+        match &state.next {
+            _ if state.is_closed => Err(CoalescingError::Closed),
+            Some(next) if limits::READS_WAITING_MAX <= next.count() => Err(CoalescingError::Overloaded),
+            Some(next) => Ok(Arc::clone(&next.0)),
+            None => {
+                let round = Arc::new(Round { response: OnceLock::new(), answered: Notify::new() });
+                state.next = Some(CoalescedRequests(Arc::clone(&round)));
+                drop(state);
+                self.wake.notify_one();
+                Ok(round)
+            }
         }
-        Some(SharedReplyWaiterBatch::new(waiters)).filter(|waiting| !waiting.0.is_empty())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+    /// Waits for a request, then takes all that wait.
+    pub(crate) async fn next_batch(&self) -> CoalescedRequests<T> {
+        loop {
+            if let Some(batch) = self.try_next_batch() {
+                return batch;
+            }
+            self.wake.notified().await;
+        }
     }
 
-    pub(crate) fn close(&mut self) {
-        self.queue.close();
-        while self.queue.try_recv().is_ok() {}
+    pub(crate) fn try_next_batch(&self) -> Option<CoalescedRequests<T>> {
+        self.lock().next.take().filter(|batch| 0 < batch.count())
+    }
+
+    /// Wakes the responder again, if requests wait that it has passed over.
+    pub(crate) fn wake_if_waiting(&self) {
+        if self.lock().next.is_some() {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Fails the requests that wait, and all later ones.
+    pub(crate) fn close(&self) {
+        *self.lock() = QueueState { next: None, is_closed: true };
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<T: Clone> SharedReplyWaiterBatch<T> {
-    /// Skips cancelled requests.
-    fn new(mut waiters: Vec<oneshot::Sender<T>>) -> Self {
-        waiters.retain(|waiter| !waiter.is_closed());
-        Self(waiters)
-    }
-
+impl<T> CoalescedRequests<T> {
+    /// Returns how many still wait.
     pub(crate) fn count(&self) -> usize {
-        self.0.len()
+        Arc::strong_count(&self.0) - 1
     }
 
-    pub(crate) fn respond_all(self, response: &T) {
-        for waiter in self.0 {
-            // It may have given up.
-            waiter.send(response.clone()).ok();
+    pub(crate) fn respond_all(self, response: T) {
+        self.0.response.get_or_init(|| Ok(response));
+    }
+}
+
+impl<T> Drop for CoalescedRequests<T> {
+    fn drop(&mut self) {
+        self.0.response.get_or_init(|| Err(CoalescingError::Closed));
+        self.0.answered.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Poll;
+
+    use futures_util::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn request_never_gets_the_answer_of_a_round_that_has_begun() {
+        let queue = CoalescingQueue::new(Arc::default());
+        let [mut first, mut second, mut late] = [(); 3].map(|()| Box::pin(queue.request()));
+        assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
+        let round = queue.next_batch().await;
+        assert!(poll!(&mut late).is_pending());
+        round.respond_all(1);
+        assert_eq!((first.await, second.await, poll!(&mut late)), (Ok(1), Ok(1), Poll::Pending));
+        queue.next_batch().await.respond_all(2);
+        assert_eq!(late.await, Ok(2));
+    }
+
+    #[tokio::test]
+    async fn waiting_requests_are_bounded_and_fail_without_a_responder() {
+        let queue = CoalescingQueue::<()>::new(Arc::default());
+        let mut waiting: Vec<_> = (0..limits::READS_WAITING_MAX).map(|_| Box::pin(queue.request())).collect();
+        for request in &mut waiting {
+            assert!(poll!(request).is_pending());
         }
+        assert_eq!(queue.request().await, Err(CoalescingError::Overloaded));
+        waiting.truncate(1);
+        let round = queue.next_batch().await;
+        assert_eq!(round.count(), 1, "cancelled ones do not count");
+        let mut later = Box::pin(queue.request());
+        assert!(poll!(&mut later).is_pending());
+        drop(round);
+        queue.close();
+        assert_eq!([waiting.remove(0).await, later.await, queue.request().await], [Err(CoalescingError::Closed); 3]);
     }
 }

@@ -28,10 +28,9 @@
 //! recovered vote is no lower. A peer refuses if its replica is not open, is being repaired, has
 //! stopped, belongs to another attempt or has never voted.
 
-use std::collections::BTreeSet;
-
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use smallvec::{SmallVec, smallvec};
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
 
 use crate::replica::network::SequenceNumberedInstant;
@@ -43,10 +42,13 @@ pub(crate) struct QuorumCheck {
     /// The vote that it leads with.
     pub vote: Vote,
     /// Who must confirm it: a majority of each set.
-    voters: Vec<BTreeSet<ReplicaId>>,
+    voters: SmallVec<[ReplicaIds; 2]>,
     /// The voters that have confirmed.
-    confirmed_by: BTreeSet<ReplicaId>,
+    confirmed_by: ReplicaIds,
 }
+
+/// Every round of reads makes several of these.
+type ReplicaIds = SmallVec<[ReplicaId; 3]>;
 
 impl Shard {
     /// Returns the check to send to the peers. `None`: this replica cannot be confirmed this way.
@@ -64,7 +66,7 @@ impl Shard {
         }
         let sets = metrics.membership_config.membership().get_joint_config();
         let voters = sets.iter().map(|set| set.iter().copied().map(ReplicaId).collect()).collect();
-        Some(QuorumCheck { vote: stored, voters, confirmed_by: BTreeSet::from([self.replica_id()]) })
+        Some(QuorumCheck { vote: stored, voters, confirmed_by: smallvec![self.replica_id()] })
     }
 
     /// Returns whether this replica is its own majority, and so needs no round.
@@ -96,8 +98,11 @@ impl Shard {
 }
 
 impl QuorumCheck {
-    pub(crate) fn other_voters(&self, me: ReplicaId) -> BTreeSet<ReplicaId> {
-        self.voters.iter().flatten().copied().filter(|&voter| voter != me).collect()
+    pub(crate) fn other_voters(&self, me: ReplicaId) -> ReplicaIds {
+        let mut others: ReplicaIds = self.voters.iter().flatten().copied().filter(|&voter| voter != me).collect();
+        others.sort_unstable();
+        others.dedup();
+        others
     }
 
     /// Returns whether this node's confirmation would complete the quorum.
@@ -107,12 +112,12 @@ impl QuorumCheck {
     }
 
     pub(crate) fn add_confirmation(&mut self, voter: ReplicaId) {
-        self.confirmed_by.insert(voter);
+        self.confirmed_by.push(voter);
     }
 
     /// Returns whether a majority of each set of voters has confirmed it.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.voters.iter().all(|set| set.len() / 2 < set.intersection(&self.confirmed_by).count())
+        self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(|it| self.confirmed_by.contains(it)).count())
     }
 }
 
@@ -140,6 +145,7 @@ mod tests {
         for (sets, by, expected) in [
             (&[&[1, 2, 3][..]][..], &[1][..], false),
             (&[&[1, 2, 3]], &[1, 3], true),
+            (&[&[1, 2, 3, 4, 5]], &[1, 3, 3], false),
             (&[&[1, 2, 3]], &[1, 4, 5], false),
             (&[&[1, 2, 3, 4]], &[1, 2], false),
             (&[&[1]], &[1], true),

@@ -34,7 +34,6 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 use tokio::time::Instant;
 
-use super::coalesce::SharedReplyRequestReceiver;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::sys::clock::Clock;
@@ -88,10 +87,10 @@ pub struct LeaderLeaseChecker {
 impl LeaderLeaseChecker {
     /// Answers lease checks until the shard stops. If the lease holds, the local state reflects every
     /// write acknowledged before the check.
-    pub(crate) async fn run(self, mut asked: SharedReplyRequestReceiver<bool>) {
-        while let Some(waiting) = asked.next_batch().await {
-            let holds = self.is_lease_valid().await;
-            waiting.respond_all(&holds);
+    pub(crate) async fn run(self) {
+        loop {
+            let waiting = self.shard.inner.leases.next_batch().await;
+            waiting.respond_all(self.is_lease_valid().await);
         }
     }
 

@@ -6,16 +6,15 @@
 //! Rounds belong to the node, which confirms all its shards with one frame to each peer: see
 //! [`super::confirm`] for when such a round is valid. Otherwise openraft confirms this shard alone.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::ReadPolicy;
+use steadfast_codec::types::LogTime;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::coalesce::{
-    SharedReplyQueueError, SharedReplyRequestReceiver, SharedReplyRequester, SharedReplyWaiterBatch, coalescing_channel,
-};
+use super::coalesce::{CoalescedRequests, CoalescingError, CoalescingQueue};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 
@@ -28,47 +27,33 @@ pub(crate) enum ReadConfirmError {
     Halted,
 }
 
-pub(crate) type ReadConfirmResult = Result<(), ReadConfirmError>;
+/// The leader's time at the confirmation, if the round has read it: it is no older than any of its reads.
+pub(crate) type ReadConfirmResult = Result<Option<LogTime>, ReadConfirmError>;
 
 #[derive(Debug)]
 pub struct PendingReadQueue {
-    sender: SharedReplyRequester<ReadConfirmResult>,
-    receiver: Mutex<SharedReplyRequestReceiver<ReadConfirmResult>>,
+    queue: CoalescingQueue<ReadConfirmResult>,
     /// Whether a round is running. Only one runs at a time, so reads that arrive meanwhile share
     /// the next.
     in_round: AtomicBool,
-    /// Tells the node that reads wait.
-    wake: Arc<Notify>,
 }
 
 impl PendingReadQueue {
     /// Returns an empty queue. `wake` is notified when there is something to confirm.
     pub(crate) fn new(wake: Arc<Notify>) -> Self {
-        let (sender, asked) = coalescing_channel();
-        Self { sender, receiver: Mutex::new(asked), in_round: AtomicBool::new(false), wake }
-    }
-
-    /// Waits until a majority has confirmed, after the call, that this replica leads.
-    async fn await_confirmation(&self) -> ReadConfirmResult {
-        let asked = self.sender.request()?;
-        self.wake.notify_one();
-        asked.wait().await?
+        Self { queue: CoalescingQueue::new(wake), in_round: AtomicBool::new(false) }
     }
 
     pub(crate) fn close(&self) {
-        self.lock_receiver().close();
-    }
-
-    fn lock_receiver(&self) -> MutexGuard<'_, SharedReplyRequestReceiver<ReadConfirmResult>> {
-        self.receiver.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.close();
     }
 }
 
-impl From<SharedReplyQueueError> for ReadConfirmError {
-    fn from(unanswered: SharedReplyQueueError) -> Self {
+impl From<CoalescingError> for ReadConfirmError {
+    fn from(unanswered: CoalescingError) -> Self {
         match unanswered {
-            SharedReplyQueueError::Overloaded => Self::Overloaded,
-            SharedReplyQueueError::Closed => Self::Halted,
+            CoalescingError::Overloaded => Self::Overloaded,
+            CoalescingError::Closed => Self::Halted,
         }
     }
 }
@@ -77,7 +62,7 @@ impl From<SharedReplyQueueError> for ReadConfirmError {
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
     shard: Shard,
-    waiting: Option<SharedReplyWaiterBatch<ReadConfirmResult>>,
+    waiting: Option<CoalescedRequests<ReadConfirmResult>>,
     began: Instant,
 }
 
@@ -87,15 +72,13 @@ impl Shard {
     /// Other replicas may have served newer data: see [`super::read_index`].
     pub(crate) async fn confirm_and_wait_applied(&self) -> ReadConfirmResult {
         let shown = self.inner.network.highest_commit_index_sent();
-        if !self.is_sole_voter() {
-            self.inner.reads.await_confirmation().await?;
-        }
+        let stamp = if self.is_sole_voter() { None } else { self.inner.reads.queue.request().await?? };
         if !self.has_applied(shown) {
             let mut progress = self.watch_progress();
             let applied = progress.wait_for(|_| self.has_applied(shown));
             applied.await.map_err(|_closed| ReadConfirmError::Halted)?;
         }
-        Ok(())
+        Ok(stamp)
     }
 
     pub(crate) fn has_applied(&self, index: u64) -> bool {
@@ -108,7 +91,7 @@ impl Shard {
         if reads.in_round.load(Ordering::Relaxed) {
             return None;
         }
-        let waiting = reads.lock_receiver().try_next_batch()?;
+        let waiting = reads.queue.try_next_batch()?;
         reads.in_round.store(true, Ordering::Relaxed);
         self.inner.counts.record_read_round(waiting.count());
         Some(ReadBatch { shard: self.clone(), waiting: Some(waiting), began: Instant::now() })
@@ -117,7 +100,7 @@ impl Shard {
     /// Has openraft confirm leadership with its own heartbeats, and waits until everything
     /// committed by then is applied. Retries while the followers' actual acknowledgements do not
     /// support openraft's confirmation.
-    async fn confirm_by_heartbeats(&self) -> ReadConfirmResult {
+    async fn confirm_by_heartbeats(&self) -> Result<(), ReadConfirmError> {
         let began = self.inner.network.ack_times().now();
         let rounds = async {
             self.confirm_by_openraft().await?;
@@ -130,7 +113,7 @@ impl Shard {
         tokio::time::timeout(timeout, rounds).await.unwrap_or(Err(ReadConfirmError::NotLeader))
     }
 
-    async fn confirm_by_openraft(&self) -> ReadConfirmResult {
+    async fn confirm_by_openraft(&self) -> Result<(), ReadConfirmError> {
         let raft = self.raft();
         let linearizer =
             raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|error| match error.into_api_error() {
@@ -147,13 +130,17 @@ impl ReadBatch {
         &self.shard
     }
 
+    pub(crate) fn read_count(&self) -> usize {
+        self.waiting.as_ref().map_or(0, CoalescedRequests::count)
+    }
+
     /// Reports that a majority has confirmed this replica.
     pub(crate) fn complete_confirmed(mut self) {
         self.respond(Ok(()));
         if Mutant::ReadJoinsRound.is_enabled()
-            && let Some(joined) = self.shard.inner.reads.lock_receiver().try_next_batch()
+            && let Some(joined) = self.shard.inner.reads.queue.try_next_batch()
         {
-            joined.respond_all(&Ok(()));
+            joined.respond_all(Ok(None));
         }
     }
 
@@ -163,10 +150,10 @@ impl ReadBatch {
         self.respond(confirmed);
     }
 
-    fn respond(&mut self, confirmed: ReadConfirmResult) {
+    fn respond(&mut self, confirmed: Result<(), ReadConfirmError>) {
         if let Some(waiting) = self.waiting.take() {
             self.shard.inner.counts.record_read_round_duration(self.began.elapsed());
-            waiting.respond_all(&confirmed);
+            waiting.respond_all(confirmed.map(|()| self.shard.next_stamp()));
         }
     }
 }
@@ -175,8 +162,6 @@ impl Drop for ReadBatch {
     fn drop(&mut self) {
         let reads = &self.shard.inner.reads;
         reads.in_round.store(false, Ordering::Relaxed);
-        if !reads.lock_receiver().is_empty() {
-            reads.wake.notify_one();
-        }
+        reads.queue.wake_if_waiting();
     }
 }

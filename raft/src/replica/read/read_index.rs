@@ -46,10 +46,9 @@
 
 use bytes::Bytes;
 use steadfast_codec::layout;
-use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::types::{LogTime, NodeId, Revision};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::coalesce::SharedReplyRequestReceiver;
 use super::linearizable::ReadConfirmError;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
@@ -82,17 +81,15 @@ impl ReadIndexResponse {
 }
 
 /// Requests read indexes for the waiting reads, one request at a time, until the shard stops.
-pub(crate) async fn run_read_index_loop(
-    shard: Shard,
-    mut asked: SharedReplyRequestReceiver<Option<ReadIndexResponse>>,
-) {
-    while let Some(waiting) = asked.next_batch().await {
+pub(crate) async fn run_read_index_loop(shard: Shard) {
+    loop {
+        let waiting = shard.inner.indexes.next_batch().await;
         let index = shard.fetch_read_index().await;
-        waiting.respond_all(&index);
+        waiting.respond_all(index);
         if Mutant::ReadJoinsRound.is_enabled()
-            && let Some(joined) = asked.try_next_batch()
+            && let Some(joined) = shard.inner.indexes.try_next_batch()
         {
-            joined.respond_all(&index);
+            joined.respond_all(index);
         }
     }
 }
@@ -104,8 +101,7 @@ impl Shard {
         query: &Q,
         deadline: Instant,
     ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
-        let asked = async { self.inner.indexes.request()?.wait().await };
-        let index = match timeout_at(deadline, asked).await {
+        let index = match timeout_at(deadline, self.inner.indexes.request()).await {
             Ok(Ok(Some(index))) => index,
             Ok(Ok(None)) => return Err(ShardReadError::NotLeader),
             Ok(Err(unanswered)) => return Err(ReadConfirmError::from(unanswered).into()),
@@ -131,7 +127,7 @@ impl Shard {
     /// Returns a committed index that covers all that any replica had applied before the call. `None`: no leader
     /// confirms one now.
     pub(crate) async fn confirmed_read_index(&self) -> Option<u64> {
-        Some(self.inner.indexes.request().ok()?.wait().await.ok()??.index)
+        Some(self.inner.indexes.request().await.ok()??.index)
     }
 
     async fn wait_for_read_index(&self, index: &ReadIndexResponse, deadline: Instant) -> Result<(), ShardReadError> {
@@ -165,18 +161,20 @@ impl Shard {
         }
     }
 
-    pub(crate) async fn handle_read_index(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) async fn handle_read_index(&self, from: NodeId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let (to, ()) = decode_request(body)?;
         check_target(to, self.replica_id())?;
         let refuse =
             || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "this replica could not confirm its leadership");
-        self.local_read_index().await.map(|index| encode_response(&index)).ok_or_else(refuse)
+        let response = self.local_read_index().await.ok_or_else(refuse)?;
+        self.inner.network.announce_commit_to(from, response.index);
+        Ok(encode_response(&response))
     }
 
     /// Returns the index and time required by a read that arrived before the call.
     async fn local_read_index(&self) -> Option<ReadIndexResponse> {
         timeout(self.inner.timers.election_max, self.confirm_and_wait_applied()).await.ok()?.ok()?;
-        let stamp = self.time().next_stamp(&self.voter_sets())?;
+        let stamp = self.next_stamp()?;
         let content = self.read_applied_state();
         if content.state.next_deadline().is_some_and(|due| due <= stamp) {
             self.inner.proposer.request_entry_even_if_empty();

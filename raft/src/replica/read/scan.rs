@@ -138,7 +138,7 @@ impl Shard {
         self.linearizable_barrier(deadline).await?;
         loop {
             let view = self.unlocked_view(ShardStateMachine::check_listable, deadline).await?;
-            let stamp = self.time().next_stamp(&self.voter_sets()).ok_or(ShardReadError::NotLeader)?;
+            let stamp = self.next_stamp().ok_or(ShardReadError::NotLeader)?;
             match scan_page_unless_expiry_due(&view, scan, stamp.max(view.now())) {
                 Ok(stretch) => return Ok(stretch),
                 Err(due) => {

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::replica::network::ReplicaNetwork;
+use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::write::propose::ProposalHandle;
 use crate::replica::{RaftTimers, Shard, ShardOpenParams};
@@ -92,6 +93,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
         time: Arc::new(time),
         longest_lease: TIMERS.election_max,
         reads_wait: Arc::default(),
+        headroom: MemoryHeadroom::default(),
         pressure: wal.watch_snapshot_demand(),
         pacer: pacer.clone(),
         capacity: Default::default(),

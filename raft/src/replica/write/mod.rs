@@ -2,6 +2,7 @@
 
 pub mod capacity;
 pub mod eviction;
+pub(crate) mod headroom;
 pub mod hold;
 pub mod pacer;
 pub mod propose;

@@ -22,13 +22,15 @@
 //! # Invariants
 //!
 //! - A single client never waits: one command is expected, and it has arrived.
-//! - A round ends a quarter of an entry's latency after the last reply: clients that return do so at once, and
+//! - A round ends half an entry's latency after the last reply: clients that return do so at once, and
 //!   others are not worth waiting for.
 //! - No wait exceeds [`limits::ROUND_WAIT_MAX`] by default, even while other shards keep replying. Both limits use a
 //!   timer, which may be two milliseconds late. Polling a clock would be more exact, but would take CPU time
 //!   from the clients being waited for.
 //! - Any waiter can end the round, so a cancelled one blocks no other.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -36,53 +38,60 @@ use steadfast_codec::limits;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+/// For how long a node counts as busy after a round of many reads or writes.
+const BUSY_PERIOD: Duration = Duration::from_millis(50);
+
 /// The pacer shared by a node's shards. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
-pub(crate) struct ProposalPacer {
+pub(crate) struct ProposalPacer(Arc<PacerState>);
+
+#[derive(Debug)]
+struct PacerState {
     wait_max: Duration,
-    round: Arc<Mutex<ProposalPacerRound>>,
+    busy_requests_min: usize,
+    created_at: Instant,
+    /// Commands queued at all shards. Not under the lock, which every write would then take.
+    queued: AtomicUsize,
+    /// The expected count once all clients replied to since the last round have returned. Changed under the lock.
+    expected: AtomicUsize,
+    round: Mutex<ProposalPacerRound>,
     /// Wakes waiters when the round is complete, is released, or gets a new deadline.
-    changed: Arc<Notify>,
+    changed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct ProposalPacerRound {
     number: u64,
-    /// Commands queued at all shards.
-    queued: usize,
-    /// The expected count once all clients replied to since the last round have returned.
-    expected: usize,
-    /// The deadline for waiting for them.
+    /// The deadline for waiting for the expected commands.
     until: Option<Instant>,
+    busy_until: Option<Instant>,
 }
 
 impl Default for ProposalPacer {
     fn default() -> Self {
-        Self::new(limits::ROUND_WAIT_MAX)
+        Self::new(limits::ROUND_WAIT_MAX, limits::BUSY_REQUESTS_MIN)
     }
 }
 
 impl ProposalPacer {
-    pub(crate) fn new(wait_max: Duration) -> Self {
-        Self { wait_max, round: Arc::default(), changed: Arc::default() }
+    pub(crate) fn new(wait_max: Duration, busy_requests_min: usize) -> Self {
+        let (queued, expected, round, changed) = Default::default();
+        let created_at = Instant::now();
+        Self(Arc::new(PacerState { wait_max, busy_requests_min, created_at, queued, expected, round, changed }))
     }
 
     pub(crate) fn record_queued(&self) {
-        let mut round = self.lock_round();
-        round.queued += 1;
-        let complete = round.queued == round.expected;
-        drop(round);
-        if complete {
-            self.changed.notify_waiters();
+        if self.0.queued.fetch_add(1, SeqCst) + 1 == self.0.expected.load(SeqCst) {
+            self.0.changed.notify_waiters();
         }
     }
 
     /// Counts commands that a shard took off its queue, to propose them or to drop them.
     pub(crate) fn record_dequeued(&self, commands: usize) {
-        let mut round = self.lock_round();
-        round.queued -= commands;
+        let _round = self.lock_round();
         // They may also be counted as expected, if a reply went out since the last round.
-        round.expected = round.expected.saturating_sub(commands);
+        self.0.expected.store(self.0.expected.load(SeqCst).saturating_sub(commands), SeqCst);
+        self.0.queued.fetch_sub(commands, SeqCst);
     }
 
     /// Records that an entry's clients are about to get their replies, `took` after it was proposed.
@@ -91,58 +100,74 @@ impl ProposalPacer {
         if commands == 0 {
             return;
         }
-        let wait = self.wait_max.min(took / limits::ROUND_WAIT_DIVISOR);
-        self.lock_round().expect_commands(commands, Instant::now() + wait);
+        let mut round = self.lock_round();
+        self.0.expected.store(self.0.expected.load(SeqCst).max(self.queued_count()) + commands, SeqCst);
+        round.until = Some(Instant::now() + self.0.wait_max.min(took / limits::ROUND_WAIT_DIVISOR));
+        drop(round);
         // A fast entry shortens the wait of existing waiters.
-        self.changed.notify_waiters();
+        self.0.changed.notify_waiters();
+    }
+
+    pub(crate) fn record_read_round(&self, reads: usize) {
+        self.record_requests(&mut self.lock_round(), reads);
+    }
+
+    fn record_requests(&self, round: &mut ProposalPacerRound, count: usize) {
+        if self.0.busy_requests_min <= count {
+            round.busy_until = Some(Instant::now() + BUSY_PERIOD);
+        }
+    }
+
+    /// Returns the end of the current period, if the node is busy. All shards have the same periods, so what they put
+    /// off until then shares a write and a sync.
+    pub(crate) fn period_end_if_busy(&self, period: Duration) -> Option<Instant> {
+        let now = Instant::now();
+        self.lock_round().busy_until.filter(|until| now < *until)?;
+        let passed_ns = (now - self.0.created_at).as_nanos() % period.as_nanos();
+        Some(now + period - Duration::from_nanos_u128(passed_ns))
     }
 
     /// Waits until the round being collected is released. A shard calls it when it has a command and no entry
     /// outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
         let number = self.lock_round().number;
-        let latest = Instant::now() + self.wait_max;
+        let latest = Instant::now() + self.0.wait_max;
         loop {
-            let mut news = std::pin::pin!(self.changed.notified());
+            let mut news = std::pin::pin!(self.0.changed.notified());
             news.as_mut().enable();
-            let Some(until) = self.lock_round().deadline_or_release(number, latest) else {
+            let Some(until) = self.deadline_or_release(number, latest) else {
                 // Release the other waiters too, even before their deadlines.
-                return self.changed.notify_waiters();
+                return self.0.changed.notify_waiters();
             };
             // Either way, the next iteration checks for release.
             drop(timeout_at(until, news).await);
         }
     }
 
-    #[cfg(test)]
+    /// Returns the deadline of round `number`, capped at `latest`, or `None` once it is released. Releases it
+    /// if it is due.
+    fn deadline_or_release(&self, number: u64, latest: Instant) -> Option<Instant> {
+        let mut round = self.lock_round();
+        if number != round.number {
+            return None;
+        }
+        let (until, queued, now) =
+            (round.until.map_or(latest, |until| until.min(latest)), self.queued_count(), Instant::now());
+        if queued < self.0.expected.load(SeqCst) && now < until {
+            return Some(until);
+        }
+        round.number += 1;
+        self.record_requests(&mut round, queued);
+        self.0.expected.store(0, SeqCst);
+        None
+    }
+
     pub(crate) fn queued_count(&self) -> usize {
-        self.lock_round().queued
+        self.0.queued.load(SeqCst)
     }
 
     fn lock_round(&self) -> MutexGuard<'_, ProposalPacerRound> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl ProposalPacerRound {
-    fn expect_commands(&mut self, commands: usize, until: Instant) {
-        self.expected = self.expected.max(self.queued) + commands;
-        self.until = Some(until);
-    }
-
-    /// Returns the deadline of round `number`, capped at `latest`, or `None` once it is released. Releases it
-    /// if it is due.
-    fn deadline_or_release(&mut self, number: u64, latest: Instant) -> Option<Instant> {
-        if number != self.number {
-            return None;
-        }
-        let until = self.until.map_or(latest, |until| until.min(latest));
-        if self.queued < self.expected && Instant::now() < until {
-            return Some(until);
-        }
-        self.number += 1;
-        self.expected = 0;
-        None
+        self.0.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -221,8 +246,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacer_round_waits_at_most_a_quarter_of_the_entry_latency() {
-        for (took_ms, wait_ms) in [(8, 2), (4, 1), (800, 2)] {
+    async fn pacer_round_waits_at_most_half_the_entry_latency() {
+        for (took_ms, wait_ms) in [(4, 2), (2, 1), (800, 2)] {
             let pacer = ProposalPacer::default();
             queue_commands(&pacer, 20);
             pacer.linger_for_expected_writes().await;

@@ -50,7 +50,9 @@ use super::pacer::ProposalPacer;
 use super::tags::{TermTag, tag_commands};
 use crate::mutant::Mutant;
 use crate::replica::counts::ShardCounters;
+use crate::replica::election::leadership::voter_sets_from_metrics;
 use crate::replica::machine::{SharedReplicaState, StateMachineAdapter};
+use crate::replica::network::ReplicaNetwork;
 use crate::replica::time::ShardClock;
 use crate::replica::types::{
     self, EncodedEntry, OpenraftLeaderId, OpenraftTypeConfig, ProposalCallback, to_log_position,
@@ -168,6 +170,7 @@ pub(crate) struct ProposeLoop {
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
     eviction: Arc<EvictionBudgetAndReadTracker>,
+    network: ReplicaNetwork,
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
     parked: Vec<Proposal>,
@@ -185,7 +188,7 @@ pub(crate) fn proposal_queue(
     time: Arc<ShardClock>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
-    eviction: Arc<EvictionBudgetAndReadTracker>,
+    (eviction, network): (Arc<EvictionBudgetAndReadTracker>, ReplicaNetwork),
 ) -> (Proposer, ProposeLoop) {
     let (sender, queue) = mpsc::channel(limits::PROPOSALS_INFLIGHT_MAX);
     let (inflight, tick) = (Arc::<InflightProposalBytes>::default(), Arc::new(Notify::new()));
@@ -208,6 +211,7 @@ pub(crate) fn proposal_queue(
         counts,
         pacer,
         eviction,
+        network,
         left_over,
         parked: Vec::new(),
         unparked: VecDeque::new(),
@@ -346,7 +350,7 @@ impl ProposeLoop {
 
     /// Dequeues commands, skipping withdrawn ones and parking blocked ones, up to the limits of one entry.
     fn dequeue_batch(&mut self) -> Vec<Proposal> {
-        let mut batch = Vec::new();
+        let mut batch = Vec::with_capacity((self.queue.len() + 1).min(limits::ENTRY_COMMANDS_MAX));
         let (mut bytes, mut dequeued) = (HEADER_BYTES, 0);
         let mut locked = self.is_locked().then(|| self.replica.read_content().state.clone());
         loop {
@@ -462,7 +466,11 @@ impl ProposeLoop {
             held.release(bytes);
             drop(done);
         }));
-        let write = self.raft.write(EncodedEntry(encode_tagged_entry(&tags, &entry))).responder(responder);
+        let encoded = EncodedEntry(encode_tagged_entry(&tags, &entry));
+        let pause = self.replica.write_pause(&entry);
+        // Its commands share the buffers of their connections, which can then be used again.
+        drop(entry);
+        let write = self.raft.write(encoded).responder(responder);
         let handed_over = match leader {
             Some(leader) => write.with_leader(leader).await,
             None => write.await,
@@ -474,6 +482,9 @@ impl ProposeLoop {
         // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
         drop(finished.await);
         drop(rooms);
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// For a mutant: replies with the likely result before the entry is proposed. Returns dummy clients for the real
@@ -496,14 +507,17 @@ impl ProposeLoop {
         nobody
     }
 
-    /// Returns the time for the next entry, if this replica leads and knows the time.
+    /// Returns the time for the next entry, if this replica leads and knows the time, and tells replication who votes on it.
     fn next_stamp(&self) -> Option<LogTime> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
             return None;
         }
-        self.time.next_stamp(&crate::replica::election::leadership::voter_sets_from_metrics(&metrics))
+        let voter_sets = voter_sets_from_metrics(&metrics);
+        let stamp = self.time.next_stamp(&voter_sets);
+        self.network.set_voters(voter_sets, &self.pacer);
+        stamp
     }
 
     /// Rejects commands that were never part of an entry. Returns an empty batch.

@@ -68,7 +68,7 @@ impl Default for CoordinatorQueue {
         Self {
             waiting: Mutex::default(),
             arrived: Notify::new(),
-            pacer: ProposalPacer::new(BATCH_WAIT_MAX),
+            pacer: ProposalPacer::new(BATCH_WAIT_MAX, limits::BUSY_REQUESTS_MIN),
             unavailable: Mutex::default(),
             trial: tokio::sync::Mutex::default(),
             stats: CrossShardStats::default(),

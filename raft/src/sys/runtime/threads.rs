@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A write reaches its shard through a queue. A read is looked up on the thread of its connection, so one hot key can
-//! be read by all cores.
+//! be read by all cores. Requests that peers forward are spread likewise: writes go to the thread of their shard.
 
 use std::future::poll_fn;
 use std::io;
@@ -32,6 +32,7 @@ pub struct RuntimeHandlePool {
     /// Empty if single-threaded.
     runtimes: Arc<[Handle]>,
     connections: Arc<AtomicUsize>,
+    tasks: Arc<AtomicUsize>,
 }
 
 /// On drop, stops all threads but the main one, and their tasks with them.
@@ -68,13 +69,30 @@ impl RuntimeHandlePool {
                 runtime.shutdown_timeout(grace);
             })?);
         }
-        Ok((Self { runtimes: runtimes.into(), connections: Arc::default() }, others))
+        Ok((Self { runtimes: runtimes.into(), ..Self::default() }, others))
     }
 
     /// Spawns a task on thread `number`, modulo the thread count; the main thread is 0.
-    pub(crate) fn spawn_on(&self, number: usize, future: impl Future<Output = ()> + Send + 'static) -> Task<()> {
+    pub(crate) fn spawn_on<T: Send + 'static>(
+        &self,
+        number: usize,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Task<T> {
         let _entered = self.runtime_handle(number).map(Handle::enter);
         spawn(future)
+    }
+
+    pub fn count(&self) -> usize {
+        self.runtimes.len().max(1)
+    }
+
+    pub(crate) fn is_main(&self, number: usize) -> bool {
+        number.is_multiple_of(self.count())
+    }
+
+    /// Returns the number of each thread in turn, for short tasks.
+    pub(crate) fn next_in_turn(&self) -> usize {
+        self.tasks.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Awaits `future` here, while the tasks that it spawns go to the thread of this `number`.

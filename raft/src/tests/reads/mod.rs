@@ -36,6 +36,7 @@ impl RestartableHost {
         let life = Arc::downgrade(&disk);
         let snapshots = PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
         let seams = NodeIo {
+            memory: None,
             threads: RuntimeHandlePool::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,

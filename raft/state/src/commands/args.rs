@@ -1,4 +1,7 @@
 //! A sequential parser for a call's arguments.
+//!
+//! A handler takes its arguments, and ends with [`RedisArgParser::read`] or [`RedisArgParser::write`]. The same handler
+//! validates a call: the parser then has no data, and these two run nothing.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -10,8 +13,9 @@ use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Value};
 
 use super::CommandSpec;
 use super::number::{parse_float, parse_long_double};
-use crate::entry::call::RedisCall;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::{KeyspaceReadView, KeyspaceWriteView};
 
 #[derive(Debug)]
 pub struct RedisArgParser<'a> {
@@ -20,6 +24,35 @@ pub struct RedisArgParser<'a> {
     args: std::slice::Iter<'a, Bytes>,
     release: ReleaseVersion,
     value_bytes_max: usize,
+    target: CommandTarget<'a>,
+}
+
+/// The data that a call runs on.
+#[derive(Debug)]
+pub(super) enum CommandTarget<'a> {
+    /// It is only validated.
+    Nothing,
+    Read(&'a KeyspaceReadView<'a>),
+    Write(KeyspaceWriteView<'a>),
+}
+
+/// The reply of a read. Its type keeps a handler that is declared to read from writing.
+#[derive(Debug)]
+pub struct ReadReply(RedisReply);
+
+#[derive(Debug)]
+pub struct WriteReply(RedisReply);
+
+impl From<ReadReply> for RedisReply {
+    fn from(reply: ReadReply) -> Self {
+        reply.0
+    }
+}
+
+impl From<WriteReply> for RedisReply {
+    fn from(reply: WriteReply) -> Self {
+        reply.0
+    }
 }
 
 /// How many arguments a command takes after its name.
@@ -88,7 +121,30 @@ impl ExpiryTime {
 impl<'a> RedisArgParser<'a> {
     pub(crate) fn new(operation: &'static CommandSpec, call: &'a RedisCall) -> Self {
         let release = if call.db == Database::ZERO { ReleaseVersion::FIRST } else { ReleaseVersion::V0_3 };
-        Self { operation, db: call.db, args: call.args.iter(), release, value_bytes_max: limits::LARGE_VALUE_BYTES_MAX }
+        let (value_bytes_max, target) = (limits::LARGE_VALUE_BYTES_MAX, CommandTarget::Nothing);
+        Self { operation, db: call.db, args: call.args.iter(), release, value_bytes_max, target }
+    }
+
+    pub(super) fn with_target(self, target: CommandTarget<'a>) -> Self {
+        Self { target, ..self }
+    }
+
+    /// Runs a read. It must depend only on its inputs: replicas must agree (decision 2).
+    pub(crate) fn read(
+        &self,
+        run: impl FnOnce(&KeyspaceReadView<'_>) -> Result<RedisReply, Failure>,
+    ) -> Result<ReadReply, Failure> {
+        let CommandTarget::Read(view) = self.target else { return Ok(ReadReply(RedisReply::Nil)) };
+        run(view).map(ReadReply)
+    }
+
+    /// Runs a write, under the same rule.
+    pub(crate) fn write(
+        &mut self,
+        run: impl FnOnce(&mut KeyspaceWriteView<'_>) -> Result<RedisReply, Failure>,
+    ) -> Result<WriteReply, Failure> {
+        let CommandTarget::Write(edit) = &mut self.target else { return Ok(WriteReply(RedisReply::Nil)) };
+        run(edit).map(WriteReply)
     }
 
     /// Returns the database of the call.

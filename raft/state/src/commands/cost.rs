@@ -119,10 +119,7 @@ impl RedisCall {
 
     /// Returns its steps in an entry.
     pub(crate) fn estimated_work_steps(&self, keyspace: &Keyspace) -> u64 {
-        let string = |key| {
-            keyspace.key_and_value_size(self.db, key).saturating_sub(keyspace.collection_bytes(self.db, key))
-                / STRING_BYTES_PER_STEP
-        };
+        let string = |key| keyspace.string_bytes(self.db, key) / STRING_BYTES_PER_STEP;
         let collection = |key| keyspace.collection_bytes(self.db, key) / COLLECTION_BYTES_PER_STEP;
         let heeds_groups = |arg: &Bytes| arg.eq_ignore_ascii_case(b"ACKED") || arg.eq_ignore_ascii_case(b"DELREF");
         let data_steps = match self.cost().work {

@@ -54,7 +54,7 @@ mod tests;
 
 use crate::context::CommandLimitsAndSeed;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
-use args::{CommandArity, RedisArgParser};
+use args::{CommandArity, CommandTarget, ReadReply, RedisArgParser, WriteReply};
 use cost::CommandCost;
 use script::ScriptScratchKeyspace;
 
@@ -362,24 +362,22 @@ impl KeySpec {
     pub(crate) const AFTER_STREAMS: Self = Self { after_streams: true, ..Self::NONE };
 }
 
-/// How an operation parses its arguments: it returns the action to run on the data.
+/// How an operation parses its arguments and runs: see [`args`].
 #[derive(Clone, Copy, Debug)]
 pub enum CommandHandler {
-    Read(fn(&mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure>),
+    Read(fn(&mut RedisArgParser<'_>) -> ReadCommandResult),
     /// It may write, at most its arguments plus one value.
-    Write(fn(&mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>),
+    Write(fn(&mut RedisArgParser<'_>) -> WriteCommandResult),
     /// It may write far more than its arguments: other keys' data, packed payloads, or whole blocks.
-    Copy(fn(&mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>),
+    Copy(fn(&mut RedisArgParser<'_>) -> WriteCommandResult),
     /// It runs a script, of which only the effects are logged: see [`script`].
     Script(fn(&mut RedisArgParser<'_>) -> Result<(), Failure>),
     /// Its results may differ between machines, so it is executed like a script.
     Nondeterministic(fn(&mut RedisArgParser<'_>) -> Result<ScratchKeyspaceCommandFn, Failure>),
 }
 
-/// Reads. It depends only on its inputs: replicas must agree (decision 2).
-pub type ReadCommandFn = Box<dyn FnOnce(&KeyspaceReadView<'_>) -> Result<RedisReply, Failure>>;
-/// Writes, under the same rule.
-pub type WriteCommandFn = Box<dyn FnOnce(&mut KeyspaceWriteView<'_>) -> Result<RedisReply, Failure>>;
+pub type ReadCommandResult = Result<ReadReply, Failure>;
+pub type WriteCommandResult = Result<WriteReply, Failure>;
 
 /// Writes through other operations, which are what is logged.
 pub type ScratchKeyspaceCommandFn = Box<dyn FnOnce(&mut ScriptScratchKeyspace) -> Result<RedisReply, Failure>>;
@@ -426,27 +424,48 @@ impl CommandSpec {
 }
 
 impl KeySpec {
-    /// Returns the keys among the arguments. Several steps of each request need them, so the usual case builds no
+    /// Returns the keys among the arguments. Several steps of each request need them, so the usual cases build no
     /// iterator chain.
+    #[inline]
     fn select_keys(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let mut first = args.first().filter(|_| self == Self::FIRST);
-        let mut others = (self != Self::FIRST).then(|| Box::new(self.select_keys_slow(args)));
-        std::iter::from_fn(move || first.take().or_else(|| others.as_mut()?.next()))
+        let is_one_run = !self.has_sort_options && !self.after_streams && (self.first == 0 || self.numkeys_at == 0);
+        let mut run = match self {
+            Self::FIRST => &args[..args.len().min(1)],
+            _ if !is_one_run => &[],
+            Self { numkeys_at: 0, .. } => self.positional_args(args),
+            _ => self.counted_args(args),
+        };
+        let mut others = (!is_one_run).then(|| Box::new(self.select_scattered_keys(args)));
+        std::iter::from_fn(move || {
+            let Some(key) = run.first() else { return others.as_mut()?.next() };
+            run = &run[self.stride().min(run.len())..];
+            Some(key)
+        })
     }
 
-    fn select_keys_slow(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let Self { first, last, step, numkeys_at, has_sort_options, after_streams } = self;
-        let from_behind = || (args.len() + 1).saturating_sub(last.unsigned_abs().into());
-        let end = usize::try_from(last).unwrap_or_else(|_| from_behind());
-        let skipped = usize::from(first.saturating_sub(1));
-        let count = usize::from(numkeys_at).checked_sub(1).and_then(|at| args.get(at));
-        let count = count.and_then(|count| args::parse_integer(count)).unwrap_or(0);
-        let more = args
-            .iter()
-            .skip(numkeys_at.into())
-            .step_by(usize::from(step.max(1)))
-            .take(usize::try_from(count).unwrap_or(0));
-        let named = args.iter().take(end).skip(skipped).step_by(usize::from(step.max(1)));
+    fn stride(self) -> usize {
+        self.step.max(1).into()
+    }
+
+    /// Returns the arguments from `first` to `last`.
+    fn positional_args(self, args: &[Bytes]) -> &[Bytes] {
+        let from_behind = || (args.len() + 1).saturating_sub(self.last.unsigned_abs().into());
+        let end = usize::try_from(self.last).unwrap_or_else(|_| from_behind());
+        args.get(self.first.saturating_sub(1).into()..end.min(args.len())).unwrap_or_default()
+    }
+
+    /// Returns the arguments that `numkeys_at` counts.
+    fn counted_args(self, args: &[Bytes]) -> &[Bytes] {
+        let at = usize::from(self.numkeys_at).checked_sub(1);
+        let Some([count, rest @ ..]) = at.and_then(|at| args.get(at..)) else { return &[] };
+        let count = args::parse_integer(count).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+        &rest[..count.saturating_mul(self.stride()).min(rest.len())]
+    }
+
+    fn select_scattered_keys(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let Self { has_sort_options, after_streams, .. } = self;
+        let [named, more] =
+            [self.positional_args(args), self.counted_args(args)].map(|it| it.iter().step_by(self.stride()));
         let sorted = key::sort::option_keys(if has_sort_options { args } else { &[] });
         let of_streams = if after_streams { stream::read::XreadArgPositions::locate(args).keys } else { 0..0 };
         named.chain(more).chain(sorted).chain(&args[of_streams])
@@ -535,7 +554,7 @@ fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> RedisReply {
     let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let CommandHandler::Read(parse) = operation.handler else { return Err("this command writes".into()) };
-        parse(&mut RedisArgParser::new(operation, call))?(view)
+        parse(&mut RedisArgParser::new(operation, call).with_target(CommandTarget::Read(view))).map(RedisReply::from)
     };
     run().unwrap_or_else(RedisReply::from)
 }
@@ -576,11 +595,11 @@ fn write_or_undo_if_reply_too_big(
 ) -> RedisReply {
     if limits::VALUE_BYTES_MAX < context.reply_bytes_max {
         // A write's reply is within its budget, or is one value, which it shares with the data. So it is never undone.
-        return run_write_call(call, &mut keyspace.begin_write(changes, context));
+        return run_write_call(call, keyspace.begin_write(changes, context));
     }
     let mut start = keyspace.savepoint(changes);
     call.stored_keys().for_each(|key| start.undo.save(keyspace, &key));
-    let output = run_write_call(call, &mut keyspace.begin_write(changes, context));
+    let output = run_write_call(call, keyspace.begin_write(changes, context));
     check_reply_size(output, context.reply_bytes_max).unwrap_or_else(|failure| {
         keyspace.roll_back_to(start, changes);
         failure.into()
@@ -593,14 +612,15 @@ pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<R
     if fits { Ok(output) } else { Err(limit::REPLIES_TOO_LARGE) }
 }
 
-fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> RedisReply {
-    let mut run = || {
+fn run_write_call(call: &RedisCall, mut edit: KeyspaceWriteView<'_>) -> RedisReply {
+    let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
-        let mut args = RedisArgParser::new(operation, call).with_value_bytes_max(edit.value_bytes_max());
-        parse(&mut args)?(edit.set_event_name(operation.name))
+        let args = RedisArgParser::new(operation, call).with_value_bytes_max(edit.value_bytes_max());
+        edit.set_event_name(operation.name);
+        parse(&mut args.with_target(CommandTarget::Write(edit))).map(RedisReply::from)
     };
     run().unwrap_or_else(RedisReply::from)
 }

@@ -1,5 +1,7 @@
 //! Runs a request: its conditions, then its commands.
 
+use std::borrow::Cow;
+
 use smallvec::SmallVec;
 use steadfast_codec::types::{Key, Revision, Slot};
 
@@ -53,6 +55,13 @@ impl WriteRequest {
 impl KeyCommand {
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::keys))
+    }
+
+    pub(crate) fn first_sort_key(&self) -> Option<Cow<'_, [u8]>> {
+        match self.as_call() {
+            Some(call) => call.keys().next().map(|name| call.db.sort_key(name)),
+            None => self.key().map(|key| key.sort_key().into()),
+        }
     }
 
     pub(super) fn stored_keys(&self) -> impl Iterator<Item = Key> {

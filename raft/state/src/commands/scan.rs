@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use steadfast_codec::types::{Key, ReleaseVersion};
 
-use super::ReadCommandFn;
+use super::ReadCommandResult;
 use super::args::{RedisArgParser, SYNTAX_ERROR, parse_cursor};
 use super::glob::glob_matches;
 use super::hash::HashReadView;
@@ -89,9 +89,9 @@ pub(crate) fn parse_collection_scan(
     names_only: Option<&str>,
     find: ScanCollectionLookupFn,
     value: fn(FieldPair<'_>, ReleaseVersion) -> Option<RedisReply>,
-) -> Result<ReadCommandFn, Failure> {
+) -> ReadCommandResult {
     let CollectionScanArgs { key, cursor, pattern, count, with_values } = CollectionScanArgs::parse(args, names_only)?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         // A name may be as long as a value, and come with one.
         let bytes = view.reply_budget().remaining_bytes() / 2;
         let found = find(view, &key)?;
@@ -106,7 +106,7 @@ pub(crate) fn parse_collection_scan(
         let shown = |pair: FieldPair<'_>| std::iter::once(RedisReply::Bytes(pair.name.to_bytes())).chain(value(pair));
         let items = page.into_iter().filter(is_wanted).flat_map(shown).collect();
         Ok(RedisReply::List(vec![RedisReply::Bytes(next.to_string().into()), RedisReply::List(items)]))
-    }))
+    })
 }
 
 /// Parses a request for one or more random names. With `option`, `value` renders their values.
@@ -115,7 +115,7 @@ pub(crate) fn parse_random_member(
     option: &'static str,
     find: ScanCollectionLookupFn,
     value: fn(FieldPair<'_>) -> RedisReply,
-) -> Result<ReadCommandFn, Failure> {
+) -> ReadCommandResult {
     let key = args.next_key()?;
     let count = if 0 < args.remaining() { Some(args.next_integer()?) } else { None };
     if count == Some(i64::MIN) {
@@ -132,7 +132,7 @@ pub(crate) fn parse_random_member(
     if with_values && count.is_some_and(|count| i64::MAX / 2 < count.abs()) {
         return Err(Failure::invalid_argument("value is out of range"));
     }
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let (names, mut room) = (find(view, &key)?, view.reply_budget());
         let name = |pair: FieldPair<'_>| RedisReply::Bytes(pair.name.to_bytes());
         let Some(names) = names else {
@@ -156,5 +156,5 @@ pub(crate) fn parse_random_member(
             None => names.next().unwrap_or(Ok(RedisReply::Nil)),
             Some(_) => Ok(RedisReply::List(names.collect::<Result<_, _>>()?)),
         }
-    }))
+    })
 }

@@ -51,7 +51,7 @@ pub enum KeyEffect {
 }
 
 impl KeyEffect {
-    /// A collection changed in place.
+    /// It changed in place.
     pub(crate) const UPDATED: Self = Self::Put { created: false, new_deadline: false };
 }
 

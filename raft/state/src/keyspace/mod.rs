@@ -17,6 +17,7 @@
 //! 9. A missing key may have a lease: the right to store it, conditional on the lease's revision. Any write or delete
 //!    of the key ends the lease.
 
+use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::values::range::{ItemForm, ItemRange};
 pub mod access_stats;
 pub mod event;
 mod eviction;
+mod in_place;
 mod locks;
 pub mod namespaces;
 mod prefix;
@@ -80,6 +82,10 @@ pub struct AppliedKeyChanges {
 }
 
 impl AppliedKeyChanges {
+    pub(crate) fn with_capacity(keys: usize) -> Self {
+        Self { keys: Vec::with_capacity(keys), events: Vec::with_capacity(keys), ..Self::default() }
+    }
+
     fn defer_free_if_large(&mut self, gone: Option<StoredKeyValue>) {
         let is_large = |it: &StoredKeyValue| it.as_collection().is_some_and(|it| LAZY_FREE_ITEMS_MIN < it.len());
         self.to_free.extend(gone.filter(is_large));
@@ -231,6 +237,18 @@ impl Keyspace {
     pub(crate) fn key_and_value_size(&self, db: Database, name: &[u8]) -> u64 {
         let stored = self.stored.get(&db.sort_key(name)).filter(|stored| stored.exists_at(self.now));
         stored.map_or(0, accounted_bytes)
+    }
+
+    /// Returns the accounted bytes of a string; 0 if the key holds none.
+    pub(crate) fn string_bytes(&self, db: Database, name: &[u8]) -> u64 {
+        let stored =
+            self.stored.get(&db.sort_key(name)).filter(|it| it.as_string().is_some() && it.exists_at(self.now));
+        stored.map_or(0, accounted_bytes)
+    }
+
+    /// Brings what these sort keys hold into the processor's cache.
+    pub(crate) fn prefetch<'a>(&self, sort_keys: impl Iterator<Item = Cow<'a, [u8]>>) {
+        self.stored.prefetch(sort_keys);
     }
 
     /// Returns the accounted bytes of a collection; 0 if the key holds none.
@@ -428,13 +446,11 @@ impl Keyspace {
         self.collections -= usize::from(gone.as_collection().is_some());
         if gone.deadline().is_some() {
             self.expiring_bytes -= bytes;
-            let indexed = self.deadlines.remove(&DeadlineOrder::sort_key(gone));
-            assert!(indexed.is_some(), "a deadline was not in the index");
+            self.deadlines.remove_present(&DeadlineOrder::sort_key(gone));
         }
         if let Some(end) = gone.first_field_deadline() {
             let due = StoredKeyValue::field_deadline_entry(gone.sort_key(), end);
-            let indexed = self.field_deadlines.remove(&DeadlineOrder::sort_key(&due));
-            assert!(indexed.is_some(), "the end of a field was not in the index");
+            self.field_deadlines.remove_present(&DeadlineOrder::sort_key(&due));
         }
     }
 
@@ -554,6 +570,10 @@ impl KeyspaceWriteView<'_> {
     pub fn put_and_report_if_existed(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
         let deadline = self.deadline_or_default(key, deadline);
         let revision = self.mark_changed(key);
+        if deadline.is_none() && self.keyspace.try_overwrite(key, value, revision) {
+            self.record_event(key, KeyEffect::UPDATED);
+            return true;
+        }
         self.store_and_emit_event(key, StoredKeyValue::new(key, value, revision, deadline))
     }
 

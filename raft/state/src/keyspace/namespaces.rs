@@ -19,9 +19,7 @@ use super::access_stats::{EvictionAccessStats, key_hash};
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
-use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::KeyTotals;
-use crate::values::collection::KeyContent;
 
 /// Minimum key count assumed when aging a namespace's counters. It may have very few keys in a shard.
 const AGING_KEYS_MIN: u64 = 16;
@@ -223,16 +221,5 @@ impl KeyspaceWriteView<'_> {
     pub(crate) fn deadline_or_default(&self, key: &Key, deadline: Option<LogTime>) -> Option<LogTime> {
         let is_persistent = || self.get(key).is_some_and(|stored| stored.deadline().is_none());
         deadline.or_else(|| self.default_deadline(key).filter(|_| !is_persistent()))
-    }
-
-    /// Removes the deadline of a key, even if its namespace has a default.
-    pub(crate) fn persist(&mut self, key: &Key) {
-        let Some(content) = self.get(key).map(StoredKeyValue::content) else { return };
-        let revision = self.mark_changed(key);
-        let stored = match content {
-            KeyContent::Value(value) => StoredKeyValue::new(key, &value, revision, None),
-            KeyContent::Collection(collection) => StoredKeyValue::from_collection(key, collection, revision, None),
-        };
-        self.store_and_emit_event(key, stored);
     }
 }

@@ -208,6 +208,23 @@ impl StoredKeyValue {
         }
     }
 
+    /// Changes its deadline. A string is copied if it is shared, or gains or loses the field.
+    pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>, revision: Revision) {
+        match self {
+            Self::Collection(collected) => {
+                let collected = Arc::make_mut(collected);
+                (collected.deadline, collected.revision) = (deadline, revision);
+            }
+            Self::String(plain) => match (deadline.filter(|_| plain.has_deadline()), Arc::get_mut(&mut plain.0)) {
+                (Some(deadline), Some(bytes)) => {
+                    bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
+                    bytes[FIXED_BYTES..][..DEADLINE_BYTES].copy_from_slice(&deadline.0.to_be_bytes());
+                }
+                _ => *plain = StoredString::new(plain.sort_key(), plain.value_bytes(), revision, deadline),
+            },
+        }
+    }
+
     /// Returns when it ceases to exist: its deadline, or when a hash's last field expires.
     pub fn effective_deadline(&self) -> Option<LogTime> {
         let last = self.as_collection().and_then(Collection::last_field_deadline);
@@ -227,6 +244,7 @@ impl StoredKeyValue {
 const HAS_DEADLINE: u16 = 1 << 15;
 /// In the head, in place of a length that does not fit: a `u64` in front of the key has it.
 const LONG_KEY: u16 = HAS_DEADLINE - 1;
+const REVISION_AT: usize = 2;
 /// Bytes in front of the deadline or the key.
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
@@ -251,6 +269,16 @@ impl StoredString {
         Self(bytes)
     }
 
+    /// Replaces its value with one of the same length, unless it has a deadline or is shared. Returns whether it did.
+    pub(super) fn try_overwrite(&mut self, value: &[u8], revision: Revision) -> bool {
+        let start = self.key_range().end;
+        let fits = !self.has_deadline() && self.0.len() == start + value.len();
+        let Some(bytes) = Arc::get_mut(&mut self.0).filter(|_| fits) else { return false };
+        bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
+        bytes[start..].copy_from_slice(value);
+        true
+    }
+
     pub fn value_bytes(&self) -> &[u8] {
         &self.0[self.key_range().end..]
     }
@@ -270,7 +298,7 @@ impl StoredString {
     }
 
     fn revision(&self) -> Revision {
-        Revision(self.read_u64_at(2))
+        Revision(self.read_u64_at(REVISION_AT))
     }
 
     fn header(&self) -> u16 {

@@ -26,11 +26,13 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::hint::black_box;
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::{fmt, slice};
 
+use smallvec::SmallVec;
 use steadfast_codec::types::LogTime;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -41,6 +43,8 @@ use crate::entry::eviction::EvictableKeyClass;
 /// Most members of a node. Wider nodes take less memory and more time to copy.
 pub(crate) const FANOUT: usize = 64;
 const CAPACITY_STEP: usize = 8;
+/// About as many cache misses as a core can have outstanding.
+const PREFETCH_WIDTH: usize = 16;
 
 /// An ordering of stored items by a sort key that is compared as bytes.
 pub(crate) trait TreeOrder {
@@ -140,6 +144,31 @@ impl<O: TreeOrder> KeyTree<O> {
                 KeyTreeNode::Branch(children) => node = &children[child_index(children, place)].node,
                 KeyTreeNode::Leaf(leaf) => return leaf.index_of::<O>(place).map(|at| &leaf.items[at]),
             }
+        }
+    }
+
+    /// Brings the items at `places` into the processor's cache. Several lookups descend together, so that their cache
+    /// misses overlap instead of adding up.
+    pub(crate) fn prefetch<'a>(&self, places: impl Iterator<Item = Cow<'a, [u8]>>) {
+        let mut lookups = places.map(|place| (place, &*self.root));
+        loop {
+            let mut lookups: SmallVec<[_; PREFETCH_WIDTH]> = lookups.by_ref().take(PREFETCH_WIDTH).collect();
+            if lookups.len() < 2 {
+                return;
+            }
+            while let KeyTreeNode::Branch(_) = lookups[0].1 {
+                for (place, node) in &mut lookups {
+                    let KeyTreeNode::Branch(children) = node else { unreachable!("all leaves are equally deep") };
+                    *node = &children[child_index(children, place)].node;
+                }
+                black_box(lookups.iter().map(|(_, node)| node.len()).sum::<usize>());
+            }
+            let items = lookups.iter().filter_map(|(place, node)| {
+                let KeyTreeNode::Leaf(leaf) = node else { unreachable!("all leaves are equally deep") };
+                let wanted = short_hash(place);
+                leaf.items.get(leaf.hashes.iter().position(|hash| *hash == wanted)?)
+            });
+            black_box(items.collect::<SmallVec<[_; PREFETCH_WIDTH]>>().iter().map(|item| item.revision()).max());
         }
     }
 
@@ -294,10 +323,19 @@ impl<O: TreeOrder> KeyTree<O> {
 
     pub(crate) fn remove(&mut self, place: &[u8]) -> Option<StoredKeyValue> {
         self.get(place)?;
+        Some(self.remove_present(place))
+    }
+
+    /// Does the same in one descent.
+    ///
+    /// # Panics
+    ///
+    /// If nothing is at `place`.
+    pub(crate) fn remove_present(&mut self, place: &[u8]) -> StoredKeyValue {
         let removed = Arc::make_mut(&mut self.root).remove::<O>(place);
         self.len -= 1;
         self.collapse_root();
-        Some(removed)
+        removed
     }
 
     /// Removes all from `from` up to, but without, `to`. It visits the nodes at the two ends, whatever lies between.

@@ -38,7 +38,7 @@ use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
 use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
-use crate::entry::request::{Upload, UploadStep, WriteRequest};
+use crate::entry::request::{KeyCommand, Upload, UploadStep, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
@@ -107,10 +107,17 @@ impl ShardStateMachine {
         &self.keyspace
     }
 
+    /// Whether a clone of it is alive, which keeps what writes replace in memory.
+    pub fn has_views(&self) -> bool {
+        1 < Arc::strong_count(&self.slots)
+    }
+
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
     pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
-        let mut changes = AppliedKeyChanges::default();
+        let requests = || entry.commands.iter().filter_map(LogCommand::as_write_request);
+        let mut changes = AppliedKeyChanges::with_capacity(requests().map(|it| it.commands.len()).sum());
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
+        self.keyspace.prefetch(requests().flat_map(|it| &it.commands).filter_map(KeyCommand::first_sort_key));
         self.uploads.remove_expired(self.now());
         let (before, was_locked) = (self.revision(), self.prepared_part().is_some());
         let commands = entry.commands.iter();

@@ -2,13 +2,13 @@
 //!
 //! Commands that add are [`CommandHandler::Copy`]: a short item may allocate a whole block.
 
-use steadfast_codec::types::{Key, Value};
+use steadfast_codec::types::Key;
 
 use super::get::NOT_FOUND;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -39,10 +39,10 @@ pub(crate) const BF_RESERVE: CommandSpec = CommandSpec {
             (false, Some(_)) => return Err("Nonscaling filters cannot expand".into()),
         };
         let header = BloomHeader { capacity, expansion, hashes, items: 0 };
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let is_new = edit.update_collection(&key, |filter: &mut Bloom| Ok(filter.init_if_new(header)))?;
             if is_new { Ok(RedisReply::Done) } else { Err("item exists".into()) }
-        }))
+        })
     }),
 };
 
@@ -55,12 +55,12 @@ pub(crate) const BF_ADD: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS.short_reply(),
     handler: CommandHandler::Copy(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |filter: &mut Bloom| {
                 filter.init_if_new(BloomHeader::DEFAULT);
                 Ok(RedisReply::Integer(filter.add(item.as_bytes())?.into()))
             })
-        }))
+        })
     }),
 };
 
@@ -72,7 +72,8 @@ pub(crate) const BF_MADD: CommandSpec = CommandSpec {
     keys: KeySpec::FIRST,
     cost: CommandCost::KEYS,
     handler: CommandHandler::Copy(|args| {
-        Ok(build_bloom_add_command(args.next_key()?, Some(BloomHeader::DEFAULT), args.remaining_values()?))
+        let key = args.next_key()?;
+        add_items(args, &key, Some(BloomHeader::DEFAULT))
     }),
 };
 
@@ -97,7 +98,7 @@ pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
         if !scales {
             header.expansion = 0;
         }
-        Ok(build_bloom_add_command(key, creates.then_some(header), args.remaining_values()?))
+        add_items(args, &key, creates.then_some(header))
     }),
     ..BF_MADD
 };
@@ -110,7 +111,7 @@ pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
         if !records.iter().all(|record| is_valid_record(record.as_bytes())) {
             return Err("an item is not part of a Bloom filter, as ITEMS returns them".into());
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |filter: &mut Bloom| {
                 if filter.records().is_empty() && record_address(records[0].as_bytes()) != 0 {
                     return Err(NOT_FOUND.into());
@@ -118,15 +119,16 @@ pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
                 records.iter().for_each(|record| filter.put_record(record.as_bytes()));
                 Ok(RedisReply::Done)
             })
-        }))
+        })
     }),
     ..BF_MADD
 };
 
 /// Adds items until the filter is full; the reply then ends with the error. `new` is for a missing filter.
-fn build_bloom_add_command(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteCommandFn {
-    Box::new(move |edit| {
-        edit.update_collection(&key, |filter: &mut Bloom| {
+fn add_items(args: &mut RedisArgParser<'_>, key: &Key, new: Option<BloomHeader>) -> WriteCommandResult {
+    let items = args.remaining_values()?;
+    args.write(|edit| {
+        edit.update_collection(key, |filter: &mut Bloom| {
             if filter.records().is_empty() {
                 filter.init_if_new(new.ok_or(NOT_FOUND)?);
             }

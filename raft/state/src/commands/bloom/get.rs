@@ -28,7 +28,7 @@ pub(crate) const BF_EXISTS: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, item) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |view| Ok(exists_reply(view.get_typed(&key)?, &item))))
+        args.read(|view| Ok(exists_reply(view.get_typed(&key)?, &item)))
     }),
 };
 
@@ -38,10 +38,10 @@ pub(crate) const BF_MEXISTS: CommandSpec = CommandSpec {
     summary: "Like BF.EXISTS, for multiple items.",
     handler: CommandHandler::Read(|args| {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let filter = view.get_typed(&key)?;
             Ok(RedisReply::List(items.iter().map(|item| exists_reply(filter, item)).collect()))
-        }))
+        })
     }),
     ..BF_EXISTS
 };
@@ -55,9 +55,7 @@ pub(crate) const BF_CARD: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
-            Ok(integer_reply(view.get_typed::<Bloom>(&key)?.map_or(0, |filter| filter.header().items)))
-        }))
+        args.read(|view| Ok(integer_reply(view.get_typed::<Bloom>(&key)?.map_or(0, |filter| filter.header().items))))
     }),
 };
 
@@ -72,7 +70,7 @@ pub(crate) const BF_INFO: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         let field = args.next_word_uppercased().map(|option| FIELDS.iter().position(|it| it.0 == option));
         let field = field.map(|at| at.ok_or("Invalid information value")).transpose()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let filter = view.get_typed::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
             let header = filter.header();
             let values = [
@@ -87,7 +85,7 @@ pub(crate) const BF_INFO: CommandSpec = CommandSpec {
                 Some(at) => RedisReply::List(vec![values[at].clone()]),
                 None => RedisReply::Map(labels.zip(values).collect()),
             })
-        }))
+        })
     }),
 };
 

@@ -9,7 +9,7 @@ use super::HashReadView;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, RedisArgParser, SECOND_MS, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::ExpireCondition;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
@@ -58,7 +58,7 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let now = edit.now();
             let persisted = edit.update_collection(&key, |hash: &mut Hash| {
                 let persist = |field: &Value| match field.as_bytes() {
@@ -69,7 +69,7 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
                 Ok(fields.iter().map(persist).map(RedisReply::Integer).collect())
             });
             Ok(RedisReply::List(persisted?))
-        }))
+        })
     }),
 };
 
@@ -110,7 +110,7 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Names)?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
             let values = edit.update_collection(&key, |hash: &mut Hash| {
                 let value = |field: &Value| room.charge_reply(field_reply(hash, field, now), TOO_LARGE_HINT);
@@ -123,7 +123,7 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
                 Ok(values)
             });
             Ok(RedisReply::List(values?))
-        }))
+        })
     }),
 };
 
@@ -132,7 +132,7 @@ pub(crate) const HGETDEL: CommandSpec = CommandSpec {
     summary: "Returns the values of hash fields and deletes them.",
     handler: CommandHandler::Write(|args| {
         let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
             let values = edit.update_collection(&key, |hash: &mut Hash| {
                 // A field named twice is missing the second time.
@@ -149,7 +149,7 @@ pub(crate) const HGETDEL: CommandSpec = CommandSpec {
                 Ok(values)
             });
             Ok(RedisReply::List(values?))
-        }))
+        })
     }),
     ..HPERSIST
 };
@@ -163,7 +163,7 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Pairs)?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             if let Some(wanted) = asked.key_must_exist
                 && wanted != edit.get_typed::<Hash>(&key)?.is_some()
             {
@@ -182,7 +182,7 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
                 Ok(true)
             });
             Ok(RedisReply::Integer(may?.into()))
-        }))
+        })
     }),
 };
 
@@ -211,11 +211,7 @@ fn set_deadline_or_delete_field(hash: &mut Hash, field: &[u8], end: LogTime, now
     }
 }
 
-fn parse_hexpire(
-    args: &mut RedisArgParser<'_>,
-    unit_ms: i64,
-    of: fn(i64) -> ExpiryTime,
-) -> Result<WriteCommandFn, Failure> {
+fn parse_hexpire(args: &mut RedisArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> WriteCommandResult {
     if args.remaining() < 5 {
         return Err(args.arity_error());
     }
@@ -242,7 +238,7 @@ fn parse_hexpire(
         }
     }
     let (only, fields) = (only.unwrap_or_default(), fields.ok_or(FIELDS_MISSING)?);
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let now = edit.now();
         let end = moment.to_deadline(now).min(FIELD_DEADLINE_MAX);
         let set = edit.update_collection(&key, |hash: &mut Hash| {
@@ -254,12 +250,12 @@ fn parse_hexpire(
             Ok(fields.iter().map(expire).map(RedisReply::Integer).collect())
         });
         Ok(RedisReply::List(set?))
-    }))
+    })
 }
 
-fn parse_httl(args: &mut RedisArgParser<'_>, show: fn(u64, u64) -> u64) -> Result<ReadCommandFn, Failure> {
+fn parse_httl(args: &mut RedisArgParser<'_>, show: fn(u64, u64) -> u64) -> ReadCommandResult {
     let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let (hash, now) = (HashReadView::find(view, &key)?, view.now());
         let left = |field: &Value| {
             let field = field.as_bytes();
@@ -267,7 +263,7 @@ fn parse_httl(args: &mut RedisArgParser<'_>, show: fn(u64, u64) -> u64) -> Resul
             hash.field_deadline(field).map_or(NO_TTL, |end| show(end.0, now.0).cast_signed())
         };
         Ok(RedisReply::List(fields.iter().map(left).map(RedisReply::Integer).collect()))
-    }))
+    })
 }
 
 /// Parses the remaining arguments: `FIELDS`, a count, and that many fields.

@@ -6,7 +6,7 @@ use super::HashReadView;
 use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
 use crate::commands::scan::ScannedCollection;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, scan};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
@@ -26,10 +26,10 @@ pub(crate) const HGET: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.value_reply(),
     handler: CommandHandler::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let hash = HashReadView::find(view, &key)?;
             Ok(value_reply(hash.and_then(|hash| hash.get(field.as_bytes()))))
-        }))
+        })
     }),
 };
 
@@ -42,14 +42,14 @@ pub(crate) const HMGET: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS,
     handler: CommandHandler::Read(|args| {
         let (key, fields) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
             let values = fields.iter().map(|field| {
                 let found = value_reply(hash.and_then(|hash| hash.get(field.as_bytes())));
                 room.charge_reply(found, "ask for fewer fields at once")
             });
             Ok(RedisReply::List(values.collect::<Result<_, _>>()?))
-        }))
+        })
     }),
 };
 
@@ -62,7 +62,7 @@ pub(crate) const HGETALL: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
             if view.defer_items(&key, 0..hash.map_or(0, |it| it.stored_fields().len()), false, ItemForm::NameAndValue) {
                 return Ok(RedisReply::Map(Vec::new()));
@@ -72,7 +72,7 @@ pub(crate) const HGETALL: CommandSpec = CommandSpec {
                 Ok((name, room.charge_reply(RedisReply::Bytes(value.to_bytes()), TOO_LARGE_HINT)?))
             });
             Ok(RedisReply::Map(pairs.collect::<Result<_, Failure>>()?))
-        }))
+        })
     }),
 };
 
@@ -105,9 +105,9 @@ pub(crate) const HLEN: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             Ok(RedisReply::from_count(HashReadView::find(view, &key)?.map_or(0, HashReadView::live_count)))
-        }))
+        })
     }),
 };
 
@@ -117,11 +117,11 @@ pub(crate) const HEXISTS: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let hash = HashReadView::find(view, &key)?;
             let exists = hash.is_some_and(|hash| hash.get(field.as_bytes()).is_some());
             Ok(RedisReply::Integer(exists.into()))
-        }))
+        })
     }),
     ..HGET
 };
@@ -132,11 +132,11 @@ pub(crate) const HSTRLEN: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, field) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let hash = HashReadView::find(view, &key)?;
             let value = hash.and_then(|hash| hash.get(field.as_bytes()));
             Ok(RedisReply::from_count(value.map_or(0, SequenceItemRef::len)))
-        }))
+        })
     }),
     ..HGET
 };
@@ -181,9 +181,9 @@ fn parse_hkeys_or_hvals(
     args: &mut RedisArgParser<'_>,
     form: ItemForm,
     part: for<'a> fn(FieldPair<'a>) -> SequenceItemRef<'a>,
-) -> Result<ReadCommandFn, Failure> {
+) -> ReadCommandResult {
     let key = args.next_key()?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
         if view.defer_items(&key, 0..hash.map_or(0, |it| it.stored_fields().len()), false, form) {
             return Ok(RedisReply::List(Vec::new()));
@@ -191,5 +191,5 @@ fn parse_hkeys_or_hvals(
         let pairs = hash.into_iter().flat_map(|hash| hash.iter());
         let parts = pairs.map(|pair| room.charge_reply(RedisReply::Bytes(part(pair).to_bytes()), TOO_LARGE_HINT));
         Ok(RedisReply::List(parts.collect::<Result<_, _>>()?))
-    }))
+    })
 }

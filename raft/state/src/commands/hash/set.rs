@@ -5,9 +5,8 @@ use steadfast_codec::types::Value;
 use crate::commands::args::{RedisArgParser, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
-use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::hash::Hash;
 use crate::values::sequence::SequenceItemRef;
@@ -38,14 +37,14 @@ pub(crate) const HSETNX: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, field, value) = (args.next_key()?, args.next_value()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let now = edit.now();
             let is_new = edit.update_collection(&key, |hash: &mut Hash| {
                 let is_new = hash.get(field.as_bytes(), now).is_none();
                 Ok(is_new && hash.set(field.as_bytes(), value.as_bytes(), now))
             });
             Ok(RedisReply::Integer(is_new?.into()))
-        }))
+        })
     }),
 };
 
@@ -58,13 +57,13 @@ pub(crate) const HDEL: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, fields) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let now = edit.now();
             let removed = edit.update_collection(&key, |hash: &mut Hash| {
                 Ok(fields.iter().filter(|field| hash.remove(field.as_bytes(), now)).count())
             });
             Ok(RedisReply::from_count(removed?))
-        }))
+        })
     }),
 };
 
@@ -77,7 +76,7 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, field, by) = (args.next_key()?, args.next_value()?, args.next_integer()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let now = edit.now();
             let sum = edit.update_collection(&key, |hash: &mut Hash| {
                 let before = match hash.get(field.as_bytes(), now) {
@@ -90,7 +89,7 @@ pub(crate) const HINCRBY: CommandSpec = CommandSpec {
                 Ok(sum)
             });
             Ok(RedisReply::Integer(sum?))
-        }))
+        })
     }),
 };
 
@@ -103,7 +102,7 @@ pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
         if parse_long_double(by.as_bytes())?.is_infinite() {
             return Err("value is NaN or Infinity".into());
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let now = edit.now();
             let sum = edit.update_collection(&key, |hash: &mut Hash| {
                 let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], SequenceItemRef::bytes);
@@ -113,19 +112,19 @@ pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
                 Ok(sum)
             });
             Ok(RedisReply::Bytes(sum?.into()))
-        }))
+        })
     }),
     ..HINCRBY
 };
 
-fn parse_hset(args: &mut RedisArgParser<'_>, reply: fn(usize) -> RedisReply) -> Result<WriteCommandFn, Failure> {
+fn parse_hset(args: &mut RedisArgParser<'_>, reply: fn(usize) -> RedisReply) -> WriteCommandResult {
     let (key, pairs) = (args.next_key()?, args.remaining_pairs()?);
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let now = edit.now();
         let added = edit.update_collection(&key, |hash: &mut Hash| {
             let mut set = |field: &Value, value: &Value| hash.set(field.as_bytes(), value.as_bytes(), now);
             Ok(pairs.iter().filter(|(field, value)| set(field, value)).count())
         });
         Ok(reply(added?))
-    }))
+    })
 }

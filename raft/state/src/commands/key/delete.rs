@@ -29,7 +29,7 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
             }
             Some(_) => return Err(SYNTAX_ERROR),
         };
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
             check_reply_size(RedisReply::List(vec![RedisReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
             let (keys, more) = edit.keys_with_prefix(db, &prefix, count, limits::SCAN_VISITS_MAX);
@@ -39,7 +39,7 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
                 (keys.iter().filter(|key| edit.remove(key)).count(), more)
             };
             Ok(RedisReply::List(vec![RedisReply::from_count(deleted), RedisReply::Integer(more.into())]))
-        }))
+        })
     }),
 };
 
@@ -52,10 +52,10 @@ pub(crate) const DEL: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let deleted = keys.iter().filter(|key| edit.remove(key)).count();
             Ok(RedisReply::Integer(i64::try_from(deleted).expect("a bounded count")))
-        }))
+        })
     }),
 };
 

@@ -16,10 +16,10 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let there = keys.iter().filter(|key| view.get(key).is_some()).count();
             Ok(RedisReply::Integer(i64::try_from(there).expect("a bounded count")))
-        }))
+        })
     }),
 };
 
@@ -29,13 +29,13 @@ pub const KEYVERSION: CommandSpec = CommandSpec {
     summary: "Returns a number that changes whenever one of the keys does, even if it comes and goes.",
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let version = keys.iter().fold(0, |hash, key| {
                 let state = view.stored_keyspace().last_revision(key).0 << 1 | u64::from(view.get(key).is_some());
                 xxh3_64_with_seed(&state.to_le_bytes(), hash)
             });
             Ok(RedisReply::Integer(version.cast_signed()))
-        }))
+        })
     }),
     ..EXISTS
 };
@@ -50,7 +50,7 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let db = args.db();
-        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.len(db)))))
+        args.read(|view| Ok(RedisReply::from_count(view.len(db))))
     }),
 };
 
@@ -67,10 +67,10 @@ pub const RANDOMKEY: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (db, number) = (args.db(), args.next_integer()?.cast_unsigned());
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let key = view.random_key(db, number).map(|stored| stored.to_key().into_bytes());
             Ok(key.map_or(RedisReply::Nil, RedisReply::Bytes))
-        }))
+        })
     }),
 };
 
@@ -83,9 +83,9 @@ pub(crate) const TYPE: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS,
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let of = view.get(&key).map_or("none", |stored| stored.kind().name());
             Ok(RedisReply::Status(of.into()))
-        }))
+        })
     }),
 };

@@ -4,7 +4,7 @@ use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, truncate_for_error};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::KeyspaceWriteView;
@@ -105,14 +105,10 @@ impl ExpireCondition {
     }
 }
 
-fn parse_expire(
-    args: &mut RedisArgParser<'_>,
-    unit_ms: i64,
-    of: fn(i64) -> ExpiryTime,
-) -> Result<WriteCommandFn, Failure> {
+fn parse_expire(args: &mut RedisArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> WriteCommandResult {
     let (key, moment) = (args.next_key()?, args.next_expiry(unit_ms, of)?);
     let only = ExpireCondition::parse(args)?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let deadline = moment.to_deadline(edit.now());
         let before = edit.get(&key).map(|stored| stored.deadline());
         let may = before.is_some_and(|before| only.allows(before, deadline));
@@ -120,16 +116,14 @@ fn parse_expire(
             set_deadline(edit, &key, Some(deadline));
         }
         Ok(RedisReply::Integer(may.into()))
-    }))
+    })
 }
 
 /// Sets or clears the deadline of an existing key. A deadline in the past deletes it.
 pub(crate) fn set_deadline(edit: &mut KeyspaceWriteView<'_>, key: &Key, deadline: Option<LogTime>) {
     if deadline.is_some_and(|deadline| deadline <= edit.now()) {
         edit.remove(key);
-    } else if deadline.is_none() {
-        edit.persist(key);
-    } else if let Some(content) = edit.get(key).map(|stored| stored.content()) {
-        edit.put_content(key, content, deadline);
+    } else {
+        edit.set_deadline(key, deadline);
     }
 }

@@ -19,7 +19,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let (key, place, count) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         let (place, count) = (place.max(0).cast_unsigned(), usize::try_from(count).unwrap_or(1));
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
             let Some(collection) = stored.as_collection() else { return Ok(RedisReply::Nil) };
             // Half of the reply budget: a single item may take the other half.
@@ -76,7 +76,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
                 parts.push(RedisReply::List(items));
             }
             Ok(RedisReply::List(parts))
-        }))
+        })
     }),
 };
 

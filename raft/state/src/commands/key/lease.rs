@@ -27,7 +27,7 @@ pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
         if !(1..=limits::LEASE_MS_MAX).contains(&ms) {
             return Err("a lease lasts between 1 ms and an hour".into());
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             if edit.get(&key).is_some() {
                 return Ok(RedisReply::Nil);
             }
@@ -36,6 +36,6 @@ pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
             }
             let deadline = edit.deadline_after(TtlMs(ms));
             Ok(RedisReply::Integer(edit.grant_miss_lease(&key, deadline).0.cast_signed()))
-        }))
+        })
     }),
 };

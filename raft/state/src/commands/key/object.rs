@@ -30,16 +30,14 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
         match what {
             "ENCODING" => {}
             "REFCOUNT" => {
-                return Ok(Box::new(move |view| {
-                    Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(1)))
-                }));
+                return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(1))));
             }
             _idletime_or_freq => return Err("reads are not kept count of".into()),
         }
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
             Ok(RedisReply::Bytes(object_encoding(stored).into()))
-        }))
+        })
     }),
 };
 
@@ -58,10 +56,10 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
                 return Err(SYNTAX_ERROR);
             }
         }
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let bytes = view.get(&key).map(|it| i64::try_from(accounted_bytes(it)).expect("bounded"));
             Ok(bytes.map_or(RedisReply::Nil, RedisReply::Integer))
-        }))
+        })
     }),
 };
 

@@ -15,12 +15,12 @@ pub(crate) const PERSIST: CommandSpec = CommandSpec {
     cost: CommandCost::STRINGS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let expires = edit.get(&key).is_some_and(|stored| stored.deadline().is_some());
             if expires {
                 set_deadline(edit, &key, None);
             }
             Ok(RedisReply::Integer(expires.into()))
-        }))
+        })
     }),
 };

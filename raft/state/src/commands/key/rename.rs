@@ -21,7 +21,7 @@ pub(crate) const RENAME: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
-        Ok(Box::new(move |edit| rename_key(edit, &from, &to, true).map(|_moved| RedisReply::Done)))
+        args.write(|edit| rename_key(edit, &from, &to, true).map(|_moved| RedisReply::Done))
     }),
 };
 
@@ -31,7 +31,7 @@ pub(crate) const RENAMENX: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (from, to) = (args.next_key()?, args.next_key()?);
-        Ok(Box::new(move |edit| Ok(RedisReply::Integer(rename_key(edit, &from, &to, false)?.into()))))
+        args.write(|edit| Ok(RedisReply::Integer(rename_key(edit, &from, &to, false)?.into())))
     }),
     ..RENAME
 };
@@ -45,10 +45,10 @@ pub(crate) const COPY: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Copy(|args| {
         let (from, to, replace) = parse_copy(args)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let copied = (replace || edit.get(&to).is_none()) && copy_key(edit, &from, &to);
             Ok(RedisReply::Integer(copied.into()))
-        }))
+        })
     }),
 };
 
@@ -61,7 +61,7 @@ pub(crate) const MOVE: CommandSpec = CommandSpec {
     cost: CommandCost::STRINGS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (from, to) = parse_move(args)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let Some(stored) = edit.get(&from).filter(|_| edit.get(&to).is_none()) else {
                 return Ok(RedisReply::Integer(0));
             };
@@ -69,7 +69,7 @@ pub(crate) const MOVE: CommandSpec = CommandSpec {
             edit.remove(&from);
             edit.put_content(&to, content, deadline);
             Ok(RedisReply::Integer(1))
-        }))
+        })
     }),
 };
 

@@ -34,7 +34,7 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
     handler: CommandHandler::Copy(|args| {
         let mut sort = SortArgs::parse(args, true)?;
         let destination = sort.destination.take();
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let Some(destination) = destination else { return sort.build_reply(&edit.read_view()) };
             let (mut list, view) = (List::default(), edit.read_view());
             for item in sort.sorted_items(&view, true)? {
@@ -43,7 +43,7 @@ pub(crate) const SORT: CommandSpec = CommandSpec {
             let count = list.len();
             edit.put_content(&destination, KeyContent::Collection(list.into()), None);
             Ok(RedisReply::from_count(count))
-        }))
+        })
     }),
 };
 
@@ -55,7 +55,7 @@ pub(crate) const SORT_RO: CommandSpec = CommandSpec {
     cost: CommandCost::UNBOUNDED.with_long_search_flag(),
     handler: CommandHandler::Read(|args| {
         let sort = SortArgs::parse(args, false)?;
-        Ok(Box::new(move |view| sort.build_reply(view)))
+        args.read(|view| sort.build_reply(view))
     }),
     ..SORT
 };

@@ -4,9 +4,8 @@ use steadfast_codec::types::LogTime;
 
 use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult};
 use crate::entry::call::RedisReply;
-use crate::failure::Failure;
 use crate::permissions::AclCategory;
 
 const NO_KEY: i64 = -2;
@@ -46,16 +45,16 @@ pub(crate) const PEXPIRETIME: CommandSpec = CommandSpec {
     ..EXPIRETIME
 };
 
-fn parse_ttl(args: &mut RedisArgParser<'_>, show: fn(i64, i64) -> i64) -> Result<ReadCommandFn, Failure> {
+fn parse_ttl(args: &mut RedisArgParser<'_>, show: fn(i64, i64) -> i64) -> ReadCommandResult {
     let key = args.next_key()?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let ms = |time: LogTime| i64::try_from(time.0).unwrap_or(i64::MAX);
         Ok(RedisReply::Integer(match view.get(&key).map(|stored| stored.deadline()) {
             None => NO_KEY,
             Some(None) => NO_TTL,
             Some(Some(deadline)) => show(ms(deadline), ms(view.now())),
         }))
-    }))
+    })
 }
 
 /// Turns milliseconds into seconds, as Redis does.

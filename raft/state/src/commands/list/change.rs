@@ -16,7 +16,7 @@ pub(crate) const LSET: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, at, item) = (args.next_key()?, args.next_integer()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             if edit.get_typed::<List>(&key)?.is_none() {
                 return Err("no such key".into());
             }
@@ -25,7 +25,7 @@ pub(crate) const LSET: CommandSpec = CommandSpec {
                 list.replace(at, item.as_bytes());
                 Ok(RedisReply::Done)
             })
-        }))
+        })
     }),
 };
 
@@ -45,7 +45,7 @@ pub(crate) const LINSERT: CommandSpec = CommandSpec {
             None => return Err(args.arity_error()),
         };
         let (pivot, item) = (args.next_value()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let mut visits = edit.visit_budget();
             let Some(list) = edit.get_typed::<List>(&key)? else { return Ok(RedisReply::Integer(0)) };
             let mut found = None;
@@ -61,7 +61,7 @@ pub(crate) const LINSERT: CommandSpec = CommandSpec {
                 list.insert(at, item.as_bytes());
                 Ok(RedisReply::from_count(list.len()))
             })
-        }))
+        })
     }),
 };
 
@@ -74,7 +74,7 @@ pub(crate) const LREM: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, count, item) = (args.next_key()?, args.next_integer()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let mut visits = edit.visit_budget();
             let Some(list) = edit.get_typed::<List>(&key)? else { return Ok(RedisReply::Integer(0)) };
             let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
@@ -94,7 +94,7 @@ pub(crate) const LREM: CommandSpec = CommandSpec {
                 found.iter().rev().for_each(|at| list.remove(*at..at + 1));
                 Ok(RedisReply::from_count(found.len()))
             })
-        }))
+        })
     }),
 };
 
@@ -107,7 +107,7 @@ pub(crate) const LTRIM: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |list: &mut List| {
                 let kept = resolve_index_range(first, last, list.len());
                 let len = list.len();
@@ -115,6 +115,6 @@ pub(crate) const LTRIM: CommandSpec = CommandSpec {
                 list.remove(0..kept.start);
                 Ok(RedisReply::Done)
             })
-        }))
+        })
     }),
 };

@@ -18,7 +18,7 @@ pub(crate) const LLEN: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<List>(&key)?.map_or(0, |list| list.len())))))
+        args.read(|view| Ok(RedisReply::from_count(view.get_typed::<List>(&key)?.map_or(0, |list| list.len()))))
     }),
 };
 
@@ -31,11 +31,11 @@ pub(crate) const LINDEX: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, at) = (args.next_key()?, args.next_integer()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let list = view.get_typed::<List>(&key)?;
             let item = list.and_then(|list| list.get(list.resolve_index(at)?));
             Ok(item.map_or(RedisReply::Nil, |item| RedisReply::Bytes(item.to_bytes())))
-        }))
+        })
     }),
 };
 
@@ -48,7 +48,7 @@ pub(crate) const LRANGE: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
             let indexes = list.map_or(0..0, |list| resolve_index_range(first, last, list.len()));
             if view.defer_items(&key, indexes.clone(), false, ItemForm::Element) {
@@ -57,7 +57,7 @@ pub(crate) const LRANGE: CommandSpec = CommandSpec {
             let items = list.into_iter().flat_map(|list| list.range(indexes.clone()));
             let items = items.map(|it| room.charge_reply(RedisReply::Bytes(it.to_bytes()), "ask for fewer items"));
             Ok(RedisReply::List(items.collect::<Result<_, Failure>>()?))
-        }))
+        })
     }),
 };
 
@@ -92,7 +92,7 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
         }
         let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
         let all = |max: usize| if max == 0 { usize::MAX } else { max };
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let (mut visits, mut skipped, mut found) = (view.visit_budget(), skipped, Vec::new());
             let list = view.get_typed::<List>(&key)?;
             let items = list.into_iter().flat_map(|list| list.iter_indexed(rank < 0));
@@ -114,6 +114,6 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
                 Some(_) => RedisReply::List(found),
                 None => found.pop().unwrap_or(RedisReply::Nil),
             })
-        }))
+        })
     }),
 };

@@ -5,7 +5,7 @@ use steadfast_codec::types::Key;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -132,9 +132,9 @@ pub(crate) fn parse_count(args: &mut RedisArgParser<'_>) -> Result<usize, Failur
     }
 }
 
-fn parse_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommandFn, Failure> {
+fn parse_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> WriteCommandResult {
     let (key, count) = (args.next_key()?, args.next_optional_count()?);
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         if edit.get_typed::<List>(&key)?.is_none() {
             return Ok(RedisReply::Nil);
         }
@@ -143,29 +143,29 @@ fn parse_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommand
             Some(_) => RedisReply::List(items),
             None => items.into_iter().next().unwrap_or(RedisReply::Nil),
         })
-    }))
+    })
 }
 
-fn parse_lmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_lmpop(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let none = "numkeys should be greater than 0";
     let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_arg_after_keys(&keys)?;
     let end = ListEnd::parse(args)?;
     let count = parse_count(args)?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let Some(key) = edit.first_existing_key::<List>(&keys)? else { return Ok(RedisReply::Nil) };
         let items = pop_items(edit, key, end, count)?;
         Ok(RedisReply::List(vec![key.into(), RedisReply::List(items)]))
-    }))
+    })
 }
 
-fn parse_blocking_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommandFn, Failure> {
+fn parse_blocking_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> WriteCommandResult {
     let keys = args.keys_before_timeout()?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let Some(key) = edit.first_existing_key::<List>(&keys)? else { return Ok(RedisReply::Nil) };
         let item = pop_items(edit, key, end, 1)?;
         Ok(RedisReply::List([key.into()].into_iter().chain(item).collect()))
-    }))
+    })
 }
 
 /// Pops up to this many items from an end of an existing list, outermost first.
@@ -189,15 +189,15 @@ fn pop_items(
     })
 }
 
-fn parse_lmove(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_lmove(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (from, to) = (args.next_key()?, args.next_key()?);
     let (first, second) = (ListEnd::parse(args)?, ListEnd::parse(args)?);
-    Ok(Box::new(move |edit| move_item(edit, (&from, first), (&to, second))))
+    args.write(|edit| move_item(edit, (&from, first), (&to, second)))
 }
 
-fn parse_rpoplpush(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_rpoplpush(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (from, to) = (args.next_key()?, args.next_key()?);
-    Ok(Box::new(move |edit| move_item(edit, (&from, ListEnd::Right), (&to, ListEnd::Left))))
+    args.write(|edit| move_item(edit, (&from, ListEnd::Right), (&to, ListEnd::Left)))
 }
 
 fn move_item(

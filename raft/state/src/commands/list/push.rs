@@ -2,9 +2,8 @@
 
 use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
-use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::list::{List, ListEnd};
 
@@ -41,9 +40,9 @@ pub(crate) const RPUSHX: CommandSpec = CommandSpec {
     ..RPUSH
 };
 
-fn parse_push(args: &mut RedisArgParser<'_>, end: ListEnd, creates: bool) -> Result<WriteCommandFn, Failure> {
+fn parse_push(args: &mut RedisArgParser<'_>, end: ListEnd, creates: bool) -> WriteCommandResult {
     let (key, items) = (args.next_key()?, args.remaining_values()?);
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         if !creates && edit.get_typed::<List>(&key)?.is_none() {
             return Ok(RedisReply::Integer(0));
         }
@@ -52,5 +51,5 @@ fn parse_push(args: &mut RedisArgParser<'_>, end: ListEnd, creates: bool) -> Res
             Ok(list.len())
         });
         Ok(RedisReply::from_count(len?))
-    }))
+    })
 }

@@ -17,12 +17,12 @@ pub(crate) const SADD: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let added = edit.update_collection(&key, |set: &mut Set| {
                 Ok(members.iter().filter(|member| set.add(member.as_bytes())).count())
             });
             Ok(RedisReply::from_count(added?))
-        }))
+        })
     }),
 };
 
@@ -31,12 +31,12 @@ pub(crate) const SREM: CommandSpec = CommandSpec {
     summary: "Removes members from a set and returns the number removed.",
     handler: CommandHandler::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let removed = edit.update_collection(&key, |set: &mut Set| {
                 Ok(members.iter().filter(|member| set.remove(member.as_bytes())).count())
             });
             Ok(RedisReply::from_count(removed?))
-        }))
+        })
     }),
     ..SADD
 };
@@ -51,7 +51,7 @@ pub(crate) const SMOVE: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (from, to, member) = (args.next_key()?, args.next_key()?, args.next_value()?);
         let member = member.into_bytes();
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let Some(source) = edit.get_typed::<Set>(&from)? else { return Ok(RedisReply::Integer(0)) };
             let is_there = source.contains(&member);
             edit.get_typed::<Set>(&to)?;
@@ -60,7 +60,7 @@ pub(crate) const SMOVE: CommandSpec = CommandSpec {
                 edit.set_event_name("SADD").update_collection(&to, |set: &mut Set| Ok(set.add(&member)))?;
             }
             Ok(RedisReply::Integer(is_there.into()))
-        }))
+        })
     }),
 };
 
@@ -75,7 +75,7 @@ pub(crate) const SPOP: CommandSpec = CommandSpec {
         let key = args.next_key()?;
         args.expect_at_most(1)?;
         let count = args.next_optional_count()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let (mut rng, visits, mut room) = (edit.seeded_rng(), edit.visit_budget(), edit.reply_budget());
             let Some(set) = edit.get_typed::<Set>(&key)? else {
                 return Ok(if count.is_some() { RedisReply::Set(Vec::new()) } else { RedisReply::Nil });
@@ -95,6 +95,6 @@ pub(crate) const SPOP: CommandSpec = CommandSpec {
                 Some(_) => RedisReply::Set(members),
                 None => members.into_iter().next().unwrap_or(RedisReply::Nil),
             })
-        }))
+        })
     }),
 };

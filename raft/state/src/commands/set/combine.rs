@@ -4,7 +4,7 @@ use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
 use crate::context::{ItemVisitBudget, ReplyBudget};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -73,10 +73,10 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
         let too_few = Failure::invalid_argument("Number of keys can't be greater than number of args");
         let none = "numkeys should be greater than 0";
         let (keys, limit) = (args.next_counted_keys(none.into(), none.into(), too_few)?, parse_limit(args)?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let sets = find_sets(&keys, |key| view.get_typed(key))?;
             Ok(RedisReply::from_count(intersection(&sets, view.visit_budget())?.len().min(limit)))
-        }))
+        })
     }),
 };
 
@@ -96,12 +96,12 @@ pub(crate) fn parse_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failur
 /// Combines several sets, some of which may be missing. Yields each member once.
 type SetCombineFn = for<'a> fn(&[Option<&'a Set>], ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure>;
 
-fn parse_combine(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> Result<ReadCommandFn, Failure> {
+fn parse_combine(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> ReadCommandResult {
     let keys = args.remaining_keys()?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let sets = find_sets(&keys, |key| view.get_typed(key))?;
         members_reply(combine(&sets, view.visit_budget())?, view.reply_budget())
-    }))
+    })
 }
 
 fn members_reply(members: Vec<SequenceItemRef<'_>>, mut room: ReplyBudget) -> Result<RedisReply, Failure> {
@@ -110,9 +110,9 @@ fn members_reply(members: Vec<SequenceItemRef<'_>>, mut room: ReplyBudget) -> Re
     Ok(RedisReply::Set(members.collect::<Result<_, _>>()?))
 }
 
-fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> Result<WriteCommandFn, Failure> {
+fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> WriteCommandResult {
     let (destination, keys) = (args.next_key()?, args.remaining_keys()?);
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let mut set = Set::default();
         let sets = find_sets(&keys, |key| edit.get_typed(key))?;
         for member in combine(&sets, edit.visit_budget())? {
@@ -121,7 +121,7 @@ fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> 
         let count = set.len();
         edit.put_content(&destination, KeyContent::Collection(set.into()), None);
         Ok(RedisReply::from_count(count))
-    }))
+    })
 }
 
 fn find_sets<'a>(

@@ -17,11 +17,11 @@ pub(crate) const SISMEMBER: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let (key, member) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let set = view.get_typed::<Set>(&key)?;
             let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
             Ok(RedisReply::Integer(is_member.into()))
-        }))
+        })
     }),
 };
 
@@ -32,14 +32,14 @@ pub(crate) const SMISMEMBER: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let set = view.get_typed::<Set>(&key)?;
             let are_members = members.iter().map(|member| {
                 let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
                 RedisReply::Integer(is_member.into())
             });
             Ok(RedisReply::List(are_members.collect()))
-        }))
+        })
     }),
     ..SISMEMBER
 };
@@ -53,7 +53,7 @@ pub(crate) const SCARD: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<Set>(&key)?.map_or(0, |set| set.len())))))
+        args.read(|view| Ok(RedisReply::from_count(view.get_typed::<Set>(&key)?.map_or(0, |set| set.len()))))
     }),
 };
 
@@ -66,7 +66,7 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let (set, mut room) = (view.get_typed::<Set>(&key)?, view.reply_budget());
             if view.defer_items(&key, 0..set.map_or(0, |set| set.len()), false, ItemForm::Name) {
                 return Ok(RedisReply::Set(Vec::new()));
@@ -76,7 +76,7 @@ pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
                 .flat_map(|set| set.iter())
                 .map(|pair| room.charge_reply(RedisReply::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN"));
             Ok(RedisReply::Set(members.collect::<Result<_, Failure>>()?))
-        }))
+        })
     }),
 };
 

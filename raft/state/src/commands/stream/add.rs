@@ -8,7 +8,7 @@ use super::delete::ReferencePolicy;
 use super::idempotent::IdempotencyOption;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -53,12 +53,12 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
         }
         let none = Failure::invalid_argument("syntax error, XTRIM must be called with a trimming strategy");
         let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?.ok_or(none)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let (policy, visits) = (policy.unwrap_or_default(), edit.visit_budget());
             edit.update_collection(&key, |stream: &mut Stream| {
                 Ok(RedisReply::from_count(trim.apply(stream, policy, visits)))
             })
-        }))
+        })
     }),
 };
 
@@ -71,12 +71,12 @@ pub(crate) const XDEL: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, ids) = (args.next_key()?, parse_ids(args)?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
                 let deleted = ids.iter().filter(|id| stream.delete_entry(**id)).count();
                 Ok(RedisReply::from_count(deleted))
             })
-        }))
+        })
     }),
 };
 
@@ -103,7 +103,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
         if deleted.is_some_and(|deleted| last < deleted) {
             return Err("The ID specified in XSETID is smaller than the provided max_deleted_entry_id".into());
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
             edit.update_collection(&key, |stream: &mut Stream| {
                 let (head, all) = (stream.metadata(), stream.all_entry_positions());
@@ -119,7 +119,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
                 stream.set_id_counters(last, deleted, added);
                 Ok(RedisReply::Done)
             })
-        }))
+        })
     }),
 };
 
@@ -268,7 +268,7 @@ fn parse_trim_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     usize::try_from(args.next_integer()?).or(Err("The LIMIT argument must be >= 0.".into()))
 }
 
-fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_xadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let key = args.next_key()?;
     if args.remaining() < 3 {
         return Err(args.arity_error());
@@ -308,7 +308,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
     if !entry_fits_value_size_limit(&fields, most) {
         return Err(Failure::limit_exceeded(format!("an entry has at most {most} bytes (value_bytes_max)")));
     }
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         if !makes && edit.get_typed::<Stream>(&key)?.is_none() {
             return Ok(RedisReply::Nil);
         }
@@ -328,7 +328,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
             }
             Ok(id.to_reply())
         })
-    }))
+    })
 }
 
 impl Stream {

@@ -10,7 +10,7 @@ use super::delete::parse_counted_ids;
 use super::{no_group_error, parse_group_or_consumer_name};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer, truncate_for_error};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -27,13 +27,13 @@ pub(crate) const XACK: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, group, ids) = (args.next_key()?, parse_group_or_consumer_name(args)?, parse_ids(args)?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
                 let Some(group) = stream.group(&group) else { return Ok(RedisReply::Integer(0)) };
                 let done = ids.iter().filter(|id| stream.acknowledge(group, **id)).count();
                 Ok(RedisReply::from_count(done))
             })
-        }))
+        })
     }),
 };
 
@@ -47,12 +47,12 @@ pub(crate) const XPENDING: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         if args.remaining() == 0 {
-            return Ok(Box::new(move |view| {
+            return args.read(|view| {
                 let (stream, group) = require_group(view.get_typed::<Stream>(&key)?, &key, &group)?;
                 Ok(pending_summary(stream, group))
-            }));
+            });
         }
-        parse_xpending_range(args, key, group)
+        parse_xpending_range(args, &key, &group)
     }),
 };
 
@@ -118,7 +118,7 @@ pub(super) fn idle_ms(now: LogTime, then: LogTime) -> u64 {
     now.0.saturating_sub(then.0)
 }
 
-fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> Result<ReadCommandFn, Failure> {
+fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: &Key, name: &Bytes) -> ReadCommandResult {
     let mut arg = args.next_bytes()?;
     let mut least_idle = 0;
     if arg.eq_ignore_ascii_case(b"IDLE") && 0 < args.remaining() {
@@ -131,8 +131,8 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
     let (end, count) = (args.next_bytes()?, args.next_integer()?);
     let (ids, count) = (StreamEntryId::parse_range(arg, end)?, usize::try_from(count).unwrap_or(0));
     let consumer = (0 < args.remaining()).then(|| parse_group_or_consumer_name(args)).transpose()?;
-    Ok(Box::new(move |view| {
-        let (stream, group) = require_group(view.get_typed::<Stream>(&key)?, &key, &name)?;
+    args.read(|view| {
+        let (stream, group) = require_group(view.get_typed::<Stream>(key)?, key, name)?;
         let (mut room, mut visits, now) = (view.reply_budget(), view.visit_budget(), view.now());
         let all = stream.consumers(group);
         let one = consumer.as_ref().map(|name| stream.consumer(group, name));
@@ -167,7 +167,7 @@ fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) ->
             && add(id, pending)?
         {}
         Ok(RedisReply::List(rows))
-    }))
+    })
 }
 
 pub(super) fn integer_reply(number: u64) -> RedisReply {
@@ -220,7 +220,7 @@ impl XclaimOptions {
     }
 }
 
-fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (key, name, consumer) =
         (args.next_key()?, parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?);
     if args.remaining() < 2 {
@@ -259,7 +259,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
             }
         }
     }
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let (now, mut room) = (edit.now(), edit.reply_budget());
         require_group(edit.get_typed::<Stream>(&key)?, &key, &name)?;
         edit.update_collection(&key, |stream: &mut Stream| {
@@ -287,10 +287,10 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure
             stream.transfer_pending(group, &consumer, claimed, now);
             Ok(RedisReply::List(outputs))
         })
-    }))
+    })
 }
 
-fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (key, name, consumer) =
         (args.next_key()?, parse_group_or_consumer_name(args)?, parse_group_or_consumer_name(args)?);
     let min_idle_ms = parse_integer(args.next_bytes()?);
@@ -308,7 +308,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Fai
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let (now, mut room) = (edit.now(), edit.reply_budget());
         let mut visits = edit.visit_budget();
         require_group(edit.get_typed::<Stream>(&key)?, &key, &name)?;
@@ -344,10 +344,10 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Fai
             let next = next.unwrap_or_default().to_reply();
             Ok(RedisReply::List(vec![next, RedisReply::List(outputs), RedisReply::List(gone)]))
         })
-    }))
+    })
 }
 
-fn parse_xnack(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_xnack(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (key, name) = (args.next_key()?, parse_group_or_consumer_name(args)?);
     let recount: fn(u64) -> u64 = match args.next_word_uppercased().as_deref() {
         Some("SILENT") => |count| count.saturating_sub(1),
@@ -372,7 +372,7 @@ fn parse_xnack(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>
         }
     }
     let ids = ids.ok_or(Failure::invalid_argument("syntax error, expected IDS keyword"))?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         edit.update_collection(&key, |stream: &mut Stream| {
             let (_, group) = require_group(Some(stream), &key, &name)?;
             let mut released = 0;
@@ -386,7 +386,7 @@ fn parse_xnack(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>
             }
             Ok(RedisReply::Integer(released))
         })
-    }))
+    })
 }
 
 impl Stream {

@@ -8,7 +8,7 @@ use steadfast_codec::types::{Key, ReleaseVersion};
 use super::parse_group_or_consumer_name;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -25,7 +25,7 @@ pub(crate) const XDELEX: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
-        parse_deletion(args, key, None)
+        parse_deletion(args, &key, None)
     }),
 };
 
@@ -35,7 +35,7 @@ pub(crate) const XACKDEL: CommandSpec = CommandSpec {
     summary: "Acknowledges a group's pending entries and deletes them like XDELEX.",
     handler: CommandHandler::Write(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
-        parse_deletion(args, key, Some(group))
+        parse_deletion(args, &key, Some(group))
     }),
     ..XDELEX
 };
@@ -101,7 +101,7 @@ pub(super) fn parse_counted_ids(
 }
 
 /// Parses a deletion. With a group, it is of the entries that this group acknowledges by it.
-fn parse_deletion(args: &mut RedisArgParser<'_>, key: Key, group: Option<Bytes>) -> Result<WriteCommandFn, Failure> {
+fn parse_deletion(args: &mut RedisArgParser<'_>, key: &Key, group: Option<Bytes>) -> WriteCommandResult {
     let (mut policy, mut ids) = (None, None);
     while let Some(option) = args.next_word_uppercased() {
         if option == "IDS" && 0 < args.remaining() {
@@ -113,10 +113,10 @@ fn parse_deletion(args: &mut RedisArgParser<'_>, key: Key, group: Option<Bytes>)
         }
     }
     let (policy, ids) = (policy.unwrap_or_default(), ids.ok_or(SYNTAX_ERROR)?);
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let (mut visits, mut deleted) = (edit.visit_budget(), BTreeSet::new());
         // In two steps, because only the second has a notification.
-        let results = edit.set_event_name("XACK").update_collection(&key, |stream: &mut Stream| {
+        let results = edit.set_event_name("XACK").update_collection(key, |stream: &mut Stream| {
             let (groups, group) = (policy.groups(stream), group.map(|name| stream.group(&name)));
             visits.charge(ids.len().saturating_mul(groups.len()))?;
             let result = |id: &StreamEntryId| {
@@ -131,11 +131,11 @@ fn parse_deletion(args: &mut RedisArgParser<'_>, key: Key, group: Option<Bytes>)
             };
             Ok(ids.iter().map(result).map(RedisReply::Integer).collect())
         })?;
-        edit.set_event_name("XDEL").update_collection(&key, |stream: &mut Stream| {
+        edit.set_event_name("XDEL").update_collection(key, |stream: &mut Stream| {
             for id in deleted {
                 stream.delete_entry(id);
             }
             Ok(RedisReply::List(results))
         })
-    }))
+    })
 }

@@ -26,12 +26,12 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
         if !items.iter().all(|item| is_valid_record(item.as_bytes())) {
             return Err("an item is no part of a stream, as ITEMS returns them".into());
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
                 stream.import_records(items.iter().map(|item| item.as_bytes()));
                 Ok(RedisReply::Done)
             })
-        }))
+        })
     }),
 };
 

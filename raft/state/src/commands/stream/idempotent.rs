@@ -35,7 +35,7 @@ pub(crate) const XCFGSET: CommandSpec = CommandSpec {
             }
         }
         duration_s.or(messages_max).ok_or("At least one parameter must be specified")?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.get_typed::<Stream>(&key)?.ok_or("no such key")?;
             edit.update_collection(&key, |stream: &mut Stream| {
                 let before = stream.producer_settings().unwrap_or_default();
@@ -49,7 +49,7 @@ pub(crate) const XCFGSET: CommandSpec = CommandSpec {
                 }
                 Ok(RedisReply::Done)
             })
-        }))
+        })
     }),
 };
 

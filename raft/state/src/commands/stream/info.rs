@@ -33,24 +33,24 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
         match what {
             "STREAM" => {
                 let full = parse_full_option(args)?;
-                Ok(Box::new(move |view| {
+                args.read(|view| {
                     let stream = view.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
                     match full {
                         None => Ok(stream_info(stream)),
                         Some(count) => full_stream_info(stream, count, view),
                     }
-                }))
+                })
             }
-            "GROUPS" => Ok(Box::new(move |view| {
+            "GROUPS" => args.read(|view| {
                 let (stream, mut room) = (view.get_typed::<Stream>(&key)?, view.reply_budget());
                 let stream = stream.ok_or(NO_SUCH_KEY)?;
                 let groups = stream.groups().into_iter();
                 let groups = groups.map(|(name, it)| room.charge_reply(group_info(stream, name, it), TOO_LARGE_HINT));
                 Ok(RedisReply::List(groups.collect::<Result<_, _>>()?))
-            })),
+            }),
             _consumers => {
                 let group = parse_group_or_consumer_name(args)?;
-                Ok(Box::new(move |view| {
+                args.read(|view| {
                     let (stream, mut room) = (view.get_typed::<Stream>(&key)?, view.reply_budget());
                     let stream = stream.ok_or(NO_SUCH_KEY)?;
                     let found = stream.group(&group).ok_or_else(|| no_such_group(&key, &group))?;
@@ -58,7 +58,7 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
                     let consumers = consumers
                         .map(|(name, it)| room.charge_reply(consumer_info(stream, name, it, view), TOO_LARGE_HINT));
                     Ok(RedisReply::List(consumers.collect::<Result<_, _>>()?))
-                }))
+                })
             }
         }
     }),

@@ -6,7 +6,7 @@ use steadfast_codec::types::Key;
 use super::parse_group_or_consumer_name;
 use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
@@ -32,12 +32,12 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
         ])?;
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         match what {
-            "CREATE" => parse_xgroup_create(args, key, group),
-            "SETID" => parse_xgroup_setid(args, key, group),
-            "DESTROY" => Ok(build_xgroup_destroy_command(key, group)),
+            "CREATE" => parse_xgroup_create(args, &key, &group),
+            "SETID" => parse_xgroup_setid(args, &key, &group),
+            "DESTROY" => destroy_group(args, &key, &group),
             "CREATECONSUMER" => {
                 let consumer = parse_group_or_consumer_name(args)?;
-                Ok(Box::new(move |edit| {
+                args.write(|edit| {
                     let now = edit.now();
                     require_stream(edit.get_typed::<Stream>(&key)?)?;
                     edit.set_event_name("XGROUP-CREATECONSUMER").update_collection(&key, |stream: &mut Stream| {
@@ -48,18 +48,18 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
                         }
                         Ok(RedisReply::Integer(is_new.into()))
                     })
-                }))
+                })
             }
             _delconsumer => {
                 let consumer = parse_group_or_consumer_name(args)?;
-                Ok(Box::new(move |edit| {
+                args.write(|edit| {
                     let visits = edit.visit_budget();
                     require_stream(edit.get_typed::<Stream>(&key)?)?;
                     edit.set_event_name("XGROUP-DELCONSUMER").update_collection(&key, |stream: &mut Stream| {
                         let group = require_group(stream, &key, &group)?;
                         Ok(RedisReply::from_count(stream.remove_consumer(group, &consumer, visits)?))
                     })
-                }))
+                })
             }
         }
     }),
@@ -78,11 +78,11 @@ pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     Failure::new(FailureKind::NoGroup, format!("No such consumer group '{name}' for key name '{key}'"))
 }
 
-fn build_xgroup_destroy_command(key: Key, name: Bytes) -> WriteCommandFn {
-    Box::new(move |edit| {
-        require_stream(edit.get_typed::<Stream>(&key)?)?;
-        edit.set_event_name("XGROUP-DESTROY").update_collection(&key, |stream: &mut Stream| {
-            let existed = stream.group(&name).map(|group| stream.remove_group(&name, group));
+fn destroy_group(args: &mut RedisArgParser<'_>, key: &Key, name: &Bytes) -> WriteCommandResult {
+    args.write(|edit| {
+        require_stream(edit.get_typed::<Stream>(key)?)?;
+        edit.set_event_name("XGROUP-DESTROY").update_collection(key, |stream: &mut Stream| {
+            let existed = stream.group(name).map(|group| stream.remove_group(name, group));
             Ok(RedisReply::Integer(existed.is_some().into()))
         })
     })
@@ -127,40 +127,40 @@ impl XgroupStartArgs {
     }
 }
 
-fn parse_xgroup_create(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> Result<WriteCommandFn, Failure> {
+fn parse_xgroup_create(args: &mut RedisArgParser<'_>, key: &Key, name: &Bytes) -> WriteCommandResult {
     let XgroupStartArgs { id, entries_read, mkstream } = XgroupStartArgs::parse(args, "CREATE")?;
-    Ok(Box::new(move |edit| {
-        match edit.get_typed::<Stream>(&key)? {
+    args.write(|edit| {
+        match edit.get_typed::<Stream>(key)? {
             None if mkstream => {
                 let mut stream = Stream::default();
-                stream.add_group(&name, id.unwrap_or_default(), entries_read);
-                edit.set_event_name("XGROUP-CREATE").put_content(&key, KeyContent::Collection(stream.into()), None);
+                stream.add_group(name, id.unwrap_or_default(), entries_read);
+                edit.set_event_name("XGROUP-CREATE").put_content(key, KeyContent::Collection(stream.into()), None);
                 return Ok(RedisReply::Done);
             }
             found => {
                 require_stream(found)?;
             }
         }
-        edit.set_event_name("XGROUP-CREATE").update_collection(&key, |stream: &mut Stream| {
-            if stream.group(&name).is_some() {
+        edit.set_event_name("XGROUP-CREATE").update_collection(key, |stream: &mut Stream| {
+            if stream.group(name).is_some() {
                 return Err(Failure::custom("BUSYGROUP Consumer Group name already exists"));
             }
             let last = stream.metadata().last_id;
-            stream.add_group(&name, id.unwrap_or(last), entries_read);
+            stream.add_group(name, id.unwrap_or(last), entries_read);
             Ok(RedisReply::Done)
         })
-    }))
+    })
 }
 
-fn parse_xgroup_setid(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> Result<WriteCommandFn, Failure> {
+fn parse_xgroup_setid(args: &mut RedisArgParser<'_>, key: &Key, name: &Bytes) -> WriteCommandResult {
     let XgroupStartArgs { id, entries_read, .. } = XgroupStartArgs::parse(args, "SETID")?;
-    Ok(Box::new(move |edit| {
-        require_stream(edit.get_typed::<Stream>(&key)?)?;
-        edit.set_event_name("XGROUP-SETID").update_collection(&key, |stream: &mut Stream| {
-            let group = require_group(stream, &key, &name)?;
+    args.write(|edit| {
+        require_stream(edit.get_typed::<Stream>(key)?)?;
+        edit.set_event_name("XGROUP-SETID").update_collection(key, |stream: &mut Stream| {
+            let group = require_group(stream, key, name)?;
             let last_delivered = id.unwrap_or(stream.metadata().last_id);
-            stream.set_group(&name, ConsumerGroup { last_delivered, entries_read, ..group });
+            stream.set_group(name, ConsumerGroup { last_delivered, entries_read, ..group });
             Ok(RedisReply::Done)
         })
-    }))
+    })
 }

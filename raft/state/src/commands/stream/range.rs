@@ -2,9 +2,8 @@
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult};
 use crate::entry::call::RedisReply;
-use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::range::ItemForm;
 use crate::values::stream::id::StreamEntryId;
@@ -19,7 +18,7 @@ pub(crate) const XLEN: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| Ok(RedisReply::from_count(view.get_typed::<Stream>(&key)?.map_or(0, Stream::len)))))
+        args.read(|view| Ok(RedisReply::from_count(view.get_typed::<Stream>(&key)?.map_or(0, Stream::len))))
     }),
 };
 
@@ -41,7 +40,7 @@ pub(crate) const XREVRANGE: CommandSpec = CommandSpec {
     ..XRANGE
 };
 
-fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCommandFn, Failure> {
+fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> ReadCommandResult {
     let (key, first, last) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
     let ids = if reversed { StreamEntryId::parse_range(last, first) } else { StreamEntryId::parse_range(first, last) }?;
     let mut count = None;
@@ -51,7 +50,7 @@ fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCom
         }
         count = Some(usize::try_from(args.next_integer()?).unwrap_or(0));
     }
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let Some(stream) = view.get_typed::<Stream>(&key)? else { return Ok(RedisReply::List(Vec::new())) };
         if count == Some(0) {
             return Ok(RedisReply::Nil);
@@ -69,5 +68,5 @@ fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCom
         let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
         entries.reverse();
         Ok(RedisReply::List(entries))
-    }))
+    })
 }

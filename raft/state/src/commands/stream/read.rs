@@ -32,7 +32,7 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let XreadArgs { count, streams, .. } = XreadArgs::parse(args, false)?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget()));
             for (key, after) in &streams {
                 let Some(stream) = view.get_typed::<Stream>(key)? else { continue };
@@ -51,7 +51,7 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
                 }
             }
             Ok(xread_reply(read))
-        }))
+        })
     }),
 };
 
@@ -68,7 +68,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
         let (group, consumer) = asked.group.ok_or(none)?;
         let count = asked.count.min(DELIVERED_MAX);
         let reader = ConsumerGroupReader { group, consumer, noack: asked.noack, count, min_idle_ms: asked.min_idle_ms };
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             for (key, _) in &asked.streams {
                 reader.find_group(edit.get_typed::<Stream>(key)?, key)?;
             }
@@ -79,7 +79,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
                 read.extend(entries.map(|entries| (key.into(), RedisReply::List(entries))));
             }
             Ok(xread_reply(read))
-        }))
+        })
     }),
 };
 
@@ -93,7 +93,7 @@ pub(crate) const XUNREAD: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         let min_idle_ms = (0 < args.remaining()).then(|| parse_min_idle_ms(args)).transpose()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             // A key of another type has no such group either: that unblocks its consumers.
             let found = view.get(&key).and_then(Stream::from_stored);
             let found = found.and_then(|stream| Some((stream, stream.group(&group)?)));
@@ -104,7 +104,7 @@ pub(crate) const XUNREAD: CommandSpec = CommandSpec {
                 count += stream.idle_entries(group, min_idle_ms, view.now()).count();
             }
             Ok(RedisReply::from_count(count))
-        }))
+        })
     }),
 };
 

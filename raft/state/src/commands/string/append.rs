@@ -16,13 +16,13 @@ pub(crate) const APPEND: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, more) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let mut bytes = read_string_zero_padded(edit, &key, 0)?;
             bytes.extend_from_slice(more.as_bytes());
             let len = i64::try_from(bytes.len()).expect("twice a value's bound");
             replace_keep_ttl(edit, &key, bytes)?;
             Ok(RedisReply::Integer(len))
-        }))
+        })
     }),
 };
 
@@ -37,7 +37,7 @@ pub(crate) const SETRANGE: CommandSpec = CommandSpec {
         let (key, offset, part) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         let start = usize::try_from(offset).map_err(|_negative| "offset is out of range")?;
         let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING_TOO_LONG)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             // An empty write does not extend the value.
             let len = if part.as_bytes().is_empty() { 0 } else { end };
             let mut bytes = read_string_zero_padded(edit, &key, len)?;
@@ -47,6 +47,6 @@ pub(crate) const SETRANGE: CommandSpec = CommandSpec {
                 replace_keep_ttl(edit, &key, bytes)?;
             }
             Ok(RedisReply::Integer(total))
-        }))
+        })
     }),
 };

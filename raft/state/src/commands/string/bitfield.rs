@@ -20,7 +20,7 @@ pub(crate) const BITFIELD: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let steps = parse_bitfield_ops(args)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let writes = steps.iter().filter(|step| !matches!(step.kind, BitfieldOpKind::Get));
             let len = writes.map(|step| step.field.end_offset().div_ceil(8)).max();
             let mut bytes = read_string_zero_padded(edit, &key, len.unwrap_or(0))?;
@@ -30,7 +30,7 @@ pub(crate) const BITFIELD: CommandSpec = CommandSpec {
                 replace_keep_ttl(edit, &key, bytes)?;
             }
             Ok(RedisReply::List(outputs))
-        }))
+        })
     }),
 };
 
@@ -45,11 +45,11 @@ pub(crate) const BITFIELD_RO: CommandSpec = CommandSpec {
         if steps.iter().any(|step| !matches!(step.kind, BitfieldOpKind::Get)) {
             return Err("BITFIELD_RO only supports the GET subcommand".into());
         }
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let value = view.get_string(&key)?.map_or(&[][..], StoredString::value_bytes);
             let read = |step: &BitfieldOp| RedisReply::Integer(step.field.bits_to_integer(step.field.read(value)));
             Ok(RedisReply::List(steps.iter().map(read).collect()))
-        }))
+        })
     }),
     ..BITFIELD
 };

@@ -24,10 +24,10 @@ pub(crate) const GETBIT: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, at) = (args.next_key()?, parse_bit_offset(args)?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let bit = string_bytes(view, &key)?.is_some_and(|value| is_bit_set(value, at));
             Ok(RedisReply::Integer(bit.into()))
-        }))
+        })
     }),
 };
 
@@ -41,7 +41,7 @@ pub(crate) const SETBIT: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (key, at) = (args.next_key()?, parse_bit_offset(args)?);
         let bit = parse_bit(args)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let mut bytes = read_string_zero_padded(edit, &key, at / 8 + 1)?;
             let before = is_bit_set(&bytes, at);
             let mask = 0x80 >> (at % 8);
@@ -52,7 +52,7 @@ pub(crate) const SETBIT: CommandSpec = CommandSpec {
             }
             replace_keep_ttl(edit, &key, bytes)?;
             Ok(RedisReply::Integer(before.into()))
-        }))
+        })
     }),
 };
 
@@ -75,7 +75,7 @@ pub(crate) const BITCOUNT: CommandSpec = CommandSpec {
         } else {
             None
         };
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let value = string_bytes(view, &key)?.unwrap_or_default();
             charge_scan(view, value)?;
             let bits = match part {
@@ -84,7 +84,7 @@ pub(crate) const BITCOUNT: CommandSpec = CommandSpec {
                 Some((start, end, unit)) => bit_range(start, end, unit, value.len()),
             };
             Ok(RedisReply::Integer(count_set_bits(value, bits)))
-        }))
+        })
     }),
 };
 
@@ -106,7 +106,7 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
         let start = if 0 < args.remaining() { args.next_integer()? } else { 0 };
         let end = if 0 < args.remaining() { Some(args.next_integer()?) } else { None };
         let unit = parse_range_unit(args)?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let Some(value) = string_bytes(view, &key)? else {
                 return Ok(RedisReply::Integer(if wanted { -1 } else { 0 }));
             };
@@ -118,7 +118,7 @@ pub(crate) const BITPOS: CommandSpec = CommandSpec {
             let found = bits.find(|at| is_bit_set(value, *at) == wanted);
             let found = found.or(behind).map(|at| i64::try_from(at).expect("a value is bounded"));
             Ok(RedisReply::Integer(found.unwrap_or(-1)))
-        }))
+        })
     }),
 };
 
@@ -143,7 +143,7 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
             }
             _ => {}
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let value = |key| Ok(edit.get_string(key)?.map_or(&[][..], StoredString::value_bytes));
             let values: Vec<&[u8]> = keys.iter().map(value).collect::<Result<_, Failure>>()?;
             let len = values.iter().map(|value| value.len()).max().unwrap_or(0);
@@ -158,7 +158,7 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
                 replace_keep_ttl(edit, &destination, result)?;
             }
             Ok(RedisReply::Integer(i64::try_from(len).expect("a value is bounded")))
-        }))
+        })
     }),
 };
 

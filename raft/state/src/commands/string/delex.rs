@@ -27,7 +27,7 @@ pub(crate) const DELEX: CommandSpec = CommandSpec {
                 Some(ValueCondition::from_option(&option, args.next_bytes()?).ok_or(unknown)?)
             }
         };
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             if let Some(condition) = condition {
                 let stored =
                     edit.get_string(&key).or(Err("Key should be of string type if conditions are specified"))?;
@@ -36,7 +36,7 @@ pub(crate) const DELEX: CommandSpec = CommandSpec {
                 }
             }
             Ok(RedisReply::Integer(edit.remove(&key).into()))
-        }))
+        })
     }),
 };
 
@@ -49,9 +49,9 @@ pub(crate) const DIGEST: CommandSpec = CommandSpec {
     cost: CommandCost::BIT_SCAN.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             Ok(view.get_string(&key)?.map_or(RedisReply::Nil, |stored| RedisReply::Bytes(digest(stored).into())))
-        }))
+        })
     }),
 };
 

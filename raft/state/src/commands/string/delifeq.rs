@@ -15,10 +15,10 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_bytes()?.clone());
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let is_equal = edit.get_string(&key)?.is_some_and(|stored| value == stored.value_bytes());
             Ok(RedisReply::Integer((is_equal && edit.remove(&key)).into()))
-        }))
+        })
     }),
 };
 

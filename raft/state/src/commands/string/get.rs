@@ -6,7 +6,7 @@ use steadfast_codec::limits;
 use super::resolve_range;
 use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
@@ -21,10 +21,10 @@ pub(crate) const GET: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.value_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let value = view.get_string(&key)?.map(|stored| stored.value().into_bytes());
             Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
-        }))
+        })
     }),
 };
 
@@ -37,10 +37,10 @@ pub(crate) const STRLEN: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let len = view.get_string(&key)?.map_or(0, |stored| stored.value_bytes().len());
             Ok(RedisReply::Integer(i64::try_from(len).expect("a value is bounded")))
-        }))
+        })
     }),
 };
 
@@ -57,13 +57,13 @@ pub(crate) const GETRANGE: CommandSpec = CommandSpec {
 /// Its old name.
 pub(crate) const SUBSTR: CommandSpec = CommandSpec { name: "SUBSTR", ..GETRANGE };
 
-fn parse_getrange(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure> {
+fn parse_getrange(args: &mut RedisArgParser<'_>) -> ReadCommandResult {
     let (key, start, end) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let value = view.get_string(&key)?.map(|it| it.value().into_bytes()).unwrap_or_default();
         let part = if end < start && start < 0 { 0..0 } else { resolve_range(start, end, value.len()) };
         Ok(RedisReply::Bytes(value.slice(part)))
-    }))
+    })
 }
 
 pub(crate) const MGET: CommandSpec = CommandSpec {
@@ -75,7 +75,7 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS,
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             // The values are shared, not copied.
             let room = limits::REPLY_BYTES_MAX.max(view.reply_budget().remaining_bytes());
             let mut room = if view.is_paged() { usize::MAX } else { room };
@@ -89,6 +89,6 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
                 Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
             });
             Ok(RedisReply::List(values.collect::<Result<_, Failure>>()?))
-        }))
+        })
     }),
 };

@@ -14,10 +14,10 @@ pub(crate) const GETDEL: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.value_reply(),
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let value = edit.get_string(&key)?.map(|stored| stored.value().into_bytes());
             edit.remove(&key);
             Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
-        }))
+        })
     }),
 };

@@ -23,7 +23,7 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
             Some(_) => return Err(SYNTAX_ERROR),
         };
         args.expect_at_most(0)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let Some(stored) = edit.get_string(&key)? else { return Ok(RedisReply::Nil) };
             let (value, before) = (stored.value().into_bytes(), stored.deadline());
             if let Some(moment) = moment {
@@ -33,6 +33,6 @@ pub(crate) const GETEX: CommandSpec = CommandSpec {
                 }
             }
             Ok(RedisReply::Bytes(value))
-        }))
+        })
     }),
 };

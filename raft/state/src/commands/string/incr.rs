@@ -5,9 +5,10 @@ use steadfast_codec::types::Key;
 use super::increment::apply_increment;
 use super::replace_keep_ttl;
 use crate::commands::args::NOT_AN_INTEGER;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::entry::increment::{IncrementCommand, IncrementError, IncrementTtlPolicy};
 use crate::keyspace::stored::StoredString;
@@ -20,7 +21,10 @@ pub(crate) const INCR: CommandSpec = CommandSpec {
     category: AclCategory::String,
     keys: KeySpec::FIRST,
     cost: CommandCost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| Ok(build_incrby_command(args.next_key()?, 1))),
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
+        increment_by(args, key, 1)
+    }),
 };
 
 pub(crate) const DECR: CommandSpec = CommandSpec {
@@ -30,7 +34,10 @@ pub(crate) const DECR: CommandSpec = CommandSpec {
     category: AclCategory::String,
     keys: KeySpec::FIRST,
     cost: CommandCost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| Ok(build_incrby_command(args.next_key()?, -1))),
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
+        increment_by(args, key, -1)
+    }),
 };
 
 pub(crate) const INCRBY: CommandSpec = CommandSpec {
@@ -40,7 +47,10 @@ pub(crate) const INCRBY: CommandSpec = CommandSpec {
     category: AclCategory::String,
     keys: KeySpec::FIRST,
     cost: CommandCost::ARGUMENTS.short_reply(),
-    handler: CommandHandler::Write(|args| Ok(build_incrby_command(args.next_key()?, args.next_integer()?))),
+    handler: CommandHandler::Write(|args| {
+        let (key, by) = (args.next_key()?, args.next_integer()?);
+        increment_by(args, key, by)
+    }),
 };
 
 pub(crate) const DECRBY: CommandSpec = CommandSpec {
@@ -52,7 +62,7 @@ pub(crate) const DECRBY: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, by) = (args.next_key()?, args.next_integer()?);
-        Ok(build_incrby_command(key, by.checked_neg().ok_or("decrement would overflow")?))
+        increment_by(args, key, by.checked_neg().ok_or("decrement would overflow")?)
     }),
 };
 
@@ -66,18 +76,18 @@ pub(crate) const INCRBYFLOAT: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (key, by) = (args.next_key()?, args.next_bytes()?.clone());
         parse_long_double(&by)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let before = edit.get_string(&key)?.map_or(&b"0"[..], StoredString::value_bytes);
             let text = add_decimals(before, &by)?.into_bytes();
             replace_keep_ttl(edit, &key, text.clone())?;
             Ok(RedisReply::Bytes(text.into()))
-        }))
+        })
     }),
 };
 
-fn build_incrby_command(key: Key, by: i64) -> WriteCommandFn {
+fn increment_by(args: &mut RedisArgParser<'_>, key: Key, by: i64) -> WriteCommandResult {
     let asked = IncrementCommand { key, by, initial: 0, min: None, max: None, ttl_policy: IncrementTtlPolicy::Keep };
-    Box::new(move |edit| match apply_increment(edit, &asked) {
+    args.write(|edit| match apply_increment(edit, &asked) {
         Ok(sum) => Ok(RedisReply::Integer(sum.value)),
         // Redis tells a key of another type from a string that is no number.
         Err(IncrementError::NotANumber) => edit.get_string(&asked.key).and(Err(NOT_AN_INTEGER)),

@@ -22,7 +22,7 @@ pub(crate) const INCREX: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (key, options) = (args.next_key()?, IncrexOptions::parse(args)?);
         let increment = options.to_increment()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let stored = edit.get_string(&key)?;
             let (sum, reply) = increment.add_to(stored.map_or(b"0", StoredString::value_bytes), options.saturates)?;
             let Some(sum) = sum else { return Ok(RedisReply::List(reply.into())) };
@@ -36,7 +36,7 @@ pub(crate) const INCREX: CommandSpec = CommandSpec {
             let name = if options.is_float { "INCRBYFLOAT" } else { "INCRBY" };
             edit.set_event_name(name).put_and_report_if_existed(&key, &sum, deadline);
             Ok(RedisReply::List(reply.into()))
-        }))
+        })
     }),
 };
 

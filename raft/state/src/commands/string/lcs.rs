@@ -33,7 +33,7 @@ pub(crate) const LCS: CommandSpec = CommandSpec {
         if len_alone && places {
             return Err("If you want both the length and indexes, please just use IDX.".into());
         }
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let not_strings = "The specified keys must contain string values";
             let value = |key| view.get_string(key).map_err(|_wrong_type| Failure::from(not_strings));
             let (a, b) = (value(&a)?, value(&b)?);
@@ -50,7 +50,7 @@ pub(crate) const LCS: CommandSpec = CommandSpec {
                 let bytes = common.runs.iter().rev().flat_map(|run| &a[run.a..run.a + run.len]);
                 RedisReply::Bytes(bytes.copied().collect::<Vec<_>>().into())
             })
-        }))
+        })
     }),
 };
 

@@ -5,7 +5,7 @@ use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
 use super::delex::ValueCondition;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -31,13 +31,13 @@ pub(crate) const SETNX: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let absent = edit.get(&key).is_none();
             if absent {
                 edit.put_and_report_if_existed(&key, &value, None);
             }
             Ok(RedisReply::Integer(absent.into()))
-        }))
+        })
     }),
 };
 
@@ -67,11 +67,11 @@ pub(crate) const GETSET: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.value_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let before = value_reply(edit, &key)?;
             edit.put_and_report_if_existed(&key, &value, edit.default_deadline(&key));
             Ok(before)
-        }))
+        })
     }),
     ..SETNX
 };
@@ -85,12 +85,12 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             for (key, value) in &pairs {
                 edit.put_and_report_if_existed(key, value, edit.default_deadline(key));
             }
             Ok(RedisReply::Done)
-        }))
+        })
     }),
 };
 
@@ -99,7 +99,7 @@ pub(crate) const MSETNX: CommandSpec = CommandSpec {
     summary: "Atomically sets multiple keys, only if none exists.",
     handler: CommandHandler::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let absent = pairs.iter().all(|(key, _)| edit.get(key).is_none());
             if absent {
                 for (key, value) in &pairs {
@@ -107,7 +107,7 @@ pub(crate) const MSETNX: CommandSpec = CommandSpec {
                 }
             }
             Ok(RedisReply::Integer(absent.into()))
-        }))
+        })
     }),
     ..MSET
 };
@@ -131,7 +131,7 @@ pub(crate) const MSETEX: CommandSpec = CommandSpec {
         if options.returns_old || options.condition.is_some() {
             return Err(SYNTAX_ERROR);
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let may = pairs.iter().all(|(key, _)| options.allows_existence(edit, key));
             if may {
                 for (key, value) in &pairs {
@@ -139,7 +139,7 @@ pub(crate) const MSETEX: CommandSpec = CommandSpec {
                 }
             }
             Ok(RedisReply::Integer(may.into()))
-        }))
+        })
     }),
     ..MSET
 };
@@ -191,10 +191,10 @@ impl SetOptions {
     }
 }
 
-fn parse_set(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_set(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (key, value) = (args.next_key()?, args.next_value()?);
     let options = SetOptions::parse(args)?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let returned = if options.returns_old { value_reply(edit, &key)? } else { RedisReply::Done };
         let may = match &options.condition {
             Some(condition) => condition.holds(edit.get_string(&key)?)?,
@@ -205,21 +205,21 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
         }
         edit.put_and_report_if_existed(&key, &value, options.deadline(edit, &key));
         Ok(returned)
-    }))
+    })
 }
 
-fn parse_setex(args: &mut RedisArgParser<'_>, unit_ms: i64) -> Result<WriteCommandFn, Failure> {
+fn parse_setex(args: &mut RedisArgParser<'_>, unit_ms: i64) -> WriteCommandResult {
     let key = args.next_key()?;
     let moment = args.next_expiry(unit_ms, ExpiryTime::In)?;
     if moment.ms() <= 0 {
         return Err(args.invalid_expiry_error());
     }
     let value = args.next_value()?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let deadline = moment.to_deadline(edit.now());
         edit.put_and_report_if_existed(&key, &value, Some(deadline));
         Ok(RedisReply::Done)
-    }))
+    })
 }
 
 fn parse_key_value_pairs(args: &mut RedisArgParser<'_>) -> Result<Vec<(Key, Value)>, Failure> {

@@ -6,7 +6,7 @@ use super::score_to_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -32,13 +32,13 @@ pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (key, by) = (args.next_key()?, parse_float(args.next_bytes()?)?);
         let member = args.next_value()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             edit.update_collection(&key, |set: &mut SortedSet| {
                 let sum = add_to_score(set.score(member.as_bytes()), by)?;
                 set.set(member.as_bytes(), sum);
                 Ok(score_to_reply(sum))
             })
-        }))
+        })
     }),
 };
 
@@ -51,12 +51,12 @@ pub(crate) const ZREM: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let removed = edit.update_collection(&key, |set: &mut SortedSet| {
                 Ok(members.iter().filter(|member| set.remove(member.as_bytes())).count())
             });
             Ok(RedisReply::from_count(removed?))
-        }))
+        })
     }),
 };
 
@@ -77,7 +77,7 @@ impl ZaddCondition {
     }
 }
 
-fn parse_zadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_zadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let key = args.next_key()?;
     if args.remaining() < 2 {
         return Err(args.arity_error());
@@ -112,26 +112,27 @@ fn parse_zadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> 
         members.push((parse_float(args.next_bytes()?)?, args.next_value()?));
     }
     if !adds {
-        return Ok(build_zadd_command(key, members, only, changes_count));
+        return add_members(args, &key, &members, only, changes_count);
     }
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let (by, member) = &members[0];
         edit.set_event_name("ZINCRBY")
             .update_collection(&key, |set: &mut SortedSet| increment_member(set, *by, member, only))
-    }))
+    })
 }
 
 /// Gives members their scores, and counts those that are new or, if `changes_count`, those that changed.
-pub(super) fn build_zadd_command(
-    key: Key,
-    members: Vec<(f64, Value)>,
+pub(super) fn add_members(
+    args: &mut RedisArgParser<'_>,
+    key: &Key,
+    members: &[(f64, Value)],
     only: ZaddCondition,
     changes_count: bool,
-) -> WriteCommandFn {
-    Box::new(move |edit| {
-        edit.update_collection(&key, |set: &mut SortedSet| {
+) -> WriteCommandResult {
+    args.write(|edit| {
+        edit.update_collection(key, |set: &mut SortedSet| {
             let (mut added, mut changed) = (0, 0);
-            for (score, member) in &members {
+            for (score, member) in members {
                 let before = set.score(member.as_bytes());
                 if only.allows(before, *score) && before != Some(*score) {
                     set.set(member.as_bytes(), *score);

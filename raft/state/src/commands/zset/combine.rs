@@ -9,7 +9,7 @@ use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::number::parse_float;
 use crate::commands::set::combine::parse_limit;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
 use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::{Failure, WRONG_TYPE};
@@ -84,10 +84,10 @@ pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let (keys, limit) = (parse_numkeys_and_keys(args)?, parse_limit(args)?);
         let asked = ZsetCombineArgs::with_defaults(keys, SetOperator::Intersection);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let members = asked.combined_scores(|key| view.get(key), view.visit_budget())?;
             Ok(RedisReply::from_count(members.len().min(limit)))
-        }))
+        })
     }),
 };
 
@@ -242,21 +242,21 @@ fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-fn parse_combine(args: &mut RedisArgParser<'_>, how: SetOperator) -> Result<ReadCommandFn, Failure> {
+fn parse_combine(args: &mut RedisArgParser<'_>, how: SetOperator) -> ReadCommandResult {
     let asked = ZsetCombineArgs::parse(args, how, false)?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let set = asked.to_sorted_set(|key| view.get(key), view.visit_budget())?;
         members_reply(set.range(0..set.len()), asked.with_scores, view.reply_budget())
-    }))
+    })
 }
 
-fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> Result<WriteCommandFn, Failure> {
+fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> WriteCommandResult {
     let destination = args.next_key()?;
     let asked = ZsetCombineArgs::parse(args, how, true)?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let set = asked.to_sorted_set(|key| edit.get(key), edit.visit_budget())?;
         let count = set.len();
         edit.put_content(&destination, KeyContent::Collection(set.into()), None);
         Ok(RedisReply::from_count(count))
-    }))
+    })
 }

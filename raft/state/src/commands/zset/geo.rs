@@ -18,12 +18,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, Value};
 
-use super::add::{ZADD, ZaddCondition, build_zadd_command};
+use super::add::{ZADD, ZaddCondition, add_members};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, parse_float};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
@@ -61,7 +61,7 @@ pub(crate) const GEOADD: CommandSpec = CommandSpec {
             let place = GeoPoint::parse(args.next_bytes()?, args.next_bytes()?)?;
             members.push((place.to_score(), args.next_value()?));
         }
-        Ok(build_zadd_command(key, members, only, changes_count))
+        add_members(args, &key, &members, only, changes_count)
     }),
 };
 
@@ -97,12 +97,12 @@ pub(crate) const GEODIST: CommandSpec = CommandSpec {
         if 0 < args.remaining() {
             return Err(SYNTAX_ERROR);
         }
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let Some(set) = view.get_typed::<SortedSet>(&key)? else { return Ok(RedisReply::Nil) };
             let place = |member: &Value| set.score(member.as_bytes()).map(GeoPoint::from_score);
             let distance = place(&one).zip(place(&other)).map(|(one, other)| one.distance_m(other));
             Ok(distance.map_or(RedisReply::Nil, |distance| distance_reply(distance / unit)))
-        }))
+        })
     }),
 };
 
@@ -118,7 +118,7 @@ pub(crate) const GEOSEARCH: CommandSpec = CommandSpec {
             return Err(args.arity_error());
         }
         let key = args.next_key()?;
-        GeoSearchArgs::parse(args, None, None).map(|search| search.into_read_fn(key))
+        GeoSearchArgs::parse(args, None, None)?.search_key(args, &key)
     }),
 };
 
@@ -188,7 +188,7 @@ const fn georadius_command_spec(
     name: &'static str,
     synopsis: &'static str,
     summary: &'static str,
-    parse: fn(&mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure>,
+    parse: fn(&mut RedisArgParser<'_>) -> ReadCommandResult,
 ) -> CommandSpec {
     CommandSpec {
         name,
@@ -201,17 +201,17 @@ const fn georadius_command_spec(
     }
 }
 
-fn parse_georadius(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure> {
+fn parse_georadius(args: &mut RedisArgParser<'_>) -> ReadCommandResult {
     let key = args.next_key()?;
     let centre = GeoSearchCentre::Point(GeoPoint::parse(args.next_bytes()?, args.next_bytes()?)?);
     let circle = GeoShape::parse_circle(args)?;
-    Ok(GeoSearchArgs::parse(args, Some(centre), Some(circle))?.into_read_fn(key))
+    GeoSearchArgs::parse(args, Some(centre), Some(circle))?.search_key(args, &key)
 }
 
-fn parse_georadiusbymember(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure> {
+fn parse_georadiusbymember(args: &mut RedisArgParser<'_>) -> ReadCommandResult {
     let (key, centre) = (args.next_key()?, GeoSearchCentre::Member(args.next_value()?));
     let circle = GeoShape::parse_circle(args)?;
-    Ok(GeoSearchArgs::parse(args, Some(centre), Some(circle))?.into_read_fn(key))
+    GeoSearchArgs::parse(args, Some(centre), Some(circle))?.search_key(args, &key)
 }
 
 impl RedisCall {
@@ -351,20 +351,17 @@ fn parse_unit(args: &mut RedisArgParser<'_>) -> Result<f64, Failure> {
 }
 
 /// Replies for each named member, with nil for missing ones.
-fn parse_geopos_or_geohash(
-    args: &mut RedisArgParser<'_>,
-    reply: fn(f64) -> RedisReply,
-) -> Result<ReadCommandFn, Failure> {
+fn parse_geopos_or_geohash(args: &mut RedisArgParser<'_>, reply: fn(f64) -> RedisReply) -> ReadCommandResult {
     let key = args.next_key()?;
     let members = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let (set, mut room) = (view.get_typed::<SortedSet>(&key)?, view.reply_budget());
         let replies = members.iter().map(|member| {
             let score = set.and_then(|set| set.score(member.as_bytes()));
             room.charge_reply(score.map_or(RedisReply::Nil, reply), "ask for fewer members at once")
         });
         Ok(RedisReply::List(replies.collect::<Result<_, _>>()?))
-    }))
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -541,10 +538,10 @@ impl GeoSearchArgs {
         Ok(Self { centre, area, unit, descending, count, any, with, stores_distance })
     }
 
-    fn into_read_fn(self, key: Key) -> ReadCommandFn {
-        Box::new(move |view| {
+    fn search_key(self, args: &mut RedisArgParser<'_>, key: &Key) -> ReadCommandResult {
+        args.read(|view| {
             let mut room = view.reply_budget();
-            let found = self.sorted_matches(view, &key)?.into_iter();
+            let found = self.sorted_matches(view, key)?.into_iter();
             let found = found.map(|it| room.charge_reply(self.match_reply(it), TOO_LARGE_HINT));
             Ok(RedisReply::List(found.collect::<Result<_, _>>()?))
         })

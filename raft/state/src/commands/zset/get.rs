@@ -6,9 +6,8 @@ use super::score_to_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::number::format_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, scan};
 use crate::entry::call::RedisReply;
-use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::map::FieldPair;
 use crate::values::zset::{SortedSet, decode_score};
@@ -22,11 +21,11 @@ pub(crate) const ZSCORE: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let (key, member) = (args.next_key()?, args.next_value()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let set = view.get_typed::<SortedSet>(&key)?;
             let score = set.and_then(|set| set.score(member.as_bytes()));
             Ok(score.map_or(RedisReply::Nil, score_to_reply))
-        }))
+        })
     }),
 };
 
@@ -39,12 +38,12 @@ pub(crate) const ZMSCORE: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let (key, members) = (args.next_key()?, args.remaining_values()?);
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let set = view.get_typed::<SortedSet>(&key)?;
             let score = |member: &[u8]| set.and_then(|set| set.score(member));
             let scores = members.iter().map(|it| score(it.as_bytes()).map_or(RedisReply::Nil, score_to_reply));
             Ok(RedisReply::List(scores.collect()))
-        }))
+        })
     }),
 };
 
@@ -57,9 +56,7 @@ pub(crate) const ZCARD: CommandSpec = CommandSpec {
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
-            Ok(RedisReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
-        }))
+        args.read(|view| Ok(RedisReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len))))
     }),
 };
 
@@ -116,7 +113,7 @@ fn score_reply(pair: FieldPair<'_>) -> RedisReply {
     score_to_reply(decode_score(pair.value.bytes()))
 }
 
-fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<ReadCommandFn, Failure> {
+fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> usize) -> ReadCommandResult {
     let (key, member) = (args.next_key()?, args.next_value()?);
     let with_score = match args.next_word_uppercased().as_deref() {
         None => false,
@@ -127,7 +124,7 @@ fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> us
     if with_score {
         args.raise_required_release(ReleaseVersion::V0_3);
     }
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let reply = |set: &SortedSet| {
             let rank = RedisReply::from_count(shown(set, set.rank(member.as_bytes())?));
             if with_score {
@@ -137,5 +134,5 @@ fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> us
             }
         };
         Ok(view.get_typed::<SortedSet>(&key)?.and_then(reply).unwrap_or(RedisReply::Nil))
-    }))
+    })
 }

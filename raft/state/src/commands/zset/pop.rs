@@ -7,7 +7,7 @@ use steadfast_codec::types::Key;
 use super::members_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -79,11 +79,11 @@ enum ZsetEnd {
     Max,
 }
 
-fn parse_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteCommandFn, Failure> {
+fn parse_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> WriteCommandResult {
     let key = args.next_key()?;
     args.expect_at_most(1)?;
     let count = args.next_optional_count()?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         if edit.get_typed::<SortedSet>(&key)?.is_none() {
             return Ok(RedisReply::List(Vec::new()));
         }
@@ -93,10 +93,10 @@ fn parse_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteComman
             None => RedisReply::List(taken.into_iter().flat_map(<[RedisReply; 2]>::from).collect()),
             Some(_) => RedisReply::Pairs(taken),
         })
-    }))
+    })
 }
 
-fn parse_zmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
+fn parse_zmpop(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let none = "numkeys should be greater than 0";
     let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_arg_after_keys(&keys)?;
@@ -106,21 +106,21 @@ fn parse_zmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>
         _ => return Err(SYNTAX_ERROR),
     };
     let count = crate::commands::list::pop::parse_count(args)?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let Some(key) = edit.first_existing_key::<SortedSet>(&keys)? else { return Ok(RedisReply::Nil) };
         let pair = |(member, score)| RedisReply::List(vec![member, score]);
         let members = pop_members(edit, key, end, count)?.into_iter().map(pair).collect();
         Ok(RedisReply::List(vec![key.into(), RedisReply::List(members)]))
-    }))
+    })
 }
 
-fn parse_blocking_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteCommandFn, Failure> {
+fn parse_blocking_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> WriteCommandResult {
     let keys = args.keys_before_timeout()?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let Some(key) = edit.first_existing_key::<SortedSet>(&keys)? else { return Ok(RedisReply::Nil) };
         let member = pop_members(edit, key, end, 1)?.into_iter().flat_map(<[RedisReply; 2]>::from);
         Ok(RedisReply::List([key.into()].into_iter().chain(member).collect()))
-    }))
+    })
 }
 
 /// Pops up to this many members from an end of an existing sorted set, outermost first.

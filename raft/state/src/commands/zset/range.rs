@@ -8,7 +8,7 @@ use super::bound::{self, LexBound, RangeBound};
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer, resolve_index_range};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -39,7 +39,7 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
         if range.with_scores {
             return Err(SYNTAX_ERROR);
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let mut copy = SortedSet::default();
             if let Some(set) = edit.get_typed::<SortedSet>(&source)? {
                 let ranks = range.selected_ranks(set);
@@ -51,7 +51,7 @@ pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
             let count = copy.len();
             edit.put_content(&destination, KeyContent::Collection(copy.into()), None);
             Ok(RedisReply::from_count(count))
-        }))
+        })
     }),
 };
 
@@ -243,10 +243,10 @@ impl ZrangeArgs {
     }
 }
 
-fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<ReadCommandFn, Failure> {
+fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> ReadCommandResult {
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse(args, form)?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let set = view.get_typed::<SortedSet>(&key)?;
         let ranks = set.map_or(0..0, |set| asked.selected_ranks(set));
         let form = if asked.with_scores { ItemForm::MemberAndScore } else { ItemForm::Member };
@@ -262,22 +262,22 @@ fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<Rea
             members.reverse();
         }
         Ok(output)
-    }))
+    })
 }
 
-fn parse_zcount(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<ReadCommandFn, Failure> {
+fn parse_zcount(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> ReadCommandResult {
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse_without_options(args, form)?;
-    Ok(Box::new(move |view| {
+    args.read(|view| {
         let set = view.get_typed::<SortedSet>(&key)?;
         Ok(RedisReply::from_count(set.map_or(0, |set| asked.selected_ranks(set).len())))
-    }))
+    })
 }
 
-fn parse_zremrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<WriteCommandFn, Failure> {
+fn parse_zremrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> WriteCommandResult {
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse_without_options(args, form)?;
-    Ok(Box::new(move |edit| {
+    args.write(|edit| {
         let (mut visits, is_limited) = (edit.visit_budget(), edit.release() < ReleaseVersion::V0_3);
         let removed = edit.update_collection(&key, |set: &mut SortedSet| {
             let ranks = asked.selected_ranks(set);
@@ -289,5 +289,5 @@ fn parse_zremrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<
             Ok(count)
         });
         Ok(RedisReply::from_count(removed?))
-    }))
+    })
 }

@@ -16,10 +16,11 @@
 //! A field that a later release adds to requests, such as a session, goes under a new tag in front of one of
 //! these forms. A request without it keeps its bytes.
 
+use smallvec::SmallVec;
 use steadfast_codec::types::{ReleaseVersion, Revision};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, LongListCodec,
-    layout, limits,
+    RESERVED_ITEMS_MAX, layout, limits,
 };
 
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
@@ -225,8 +226,10 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
     let (output_bytes_max, visits_max, seed) = input.read()?;
     let mut options = BatchExecutionContext { output_bytes_max, visits_max, seed, ..Default::default() };
     let calls = LongListCodec.decode_len(input)?;
-    let commands = (0..calls).map(|_| input.read().map(KeyCommand::Call));
-    let commands = commands.collect::<Result<_, _>>()?;
+    let mut commands = SmallVec::with_capacity(calls.min(RESERVED_ITEMS_MAX));
+    for _ in 0..calls {
+        commands.push(KeyCommand::Call(input.read()?));
+    }
     let mut since = Vec::<Revision>::new();
     if count & HAS_RELEASE != 0 {
         (options.release, options.is_transaction, since) = input.read()?;

@@ -25,13 +25,13 @@ pub(crate) const DUMP: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let key = args.next_key()?;
-        Ok(Box::new(move |view| {
+        args.read(|view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
             // A dump is no larger than the stored value.
             let bytes = usize::try_from(accounted_bytes(stored)).unwrap_or(usize::MAX);
             view.reply_budget().charge_bytes(bytes, "read it in parts with LRANGE, HSCAN, SSCAN, ZSCAN or XRANGE")?;
             Ok(RedisReply::Bytes(encode_dump_payload(&stored.content()).into()))
-        }))
+        })
     }),
 };
 
@@ -71,7 +71,7 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
         if needs_v0_3(&serialized) {
             args.raise_required_release(ReleaseVersion::V0_3);
         }
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             if !replace && edit.get(&key).is_some() {
                 return Err(Failure::custom("BUSYKEY Target key name already exists."));
             }
@@ -83,7 +83,7 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
                 edit.put_content(&key, content, deadline);
             }
             Ok(RedisReply::Done)
-        }))
+        })
     }),
 };
 

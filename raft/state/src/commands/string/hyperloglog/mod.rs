@@ -26,7 +26,7 @@ pub(crate) const PFADD: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let key = args.next_key()?;
         let elements = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let stored = find_sketch(&edit.read_view(), &key)?;
             let mut changed = stored.is_none();
             let mut sketch = stored.unwrap_or_default();
@@ -37,7 +37,7 @@ pub(crate) const PFADD: CommandSpec = CommandSpec {
                 replace_keep_ttl(edit, &key, sketch.encode())?;
             }
             Ok(RedisReply::Integer(changed.into()))
-        }))
+        })
     }),
 };
 
@@ -51,7 +51,7 @@ pub(crate) const PFCOUNT: CommandSpec = CommandSpec {
     cost: CommandCost::SKETCHES.with_long_search_flag(),
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |view| Ok(RedisReply::Integer(union_sketches(view, &keys)?.estimate()))))
+        args.read(|view| Ok(RedisReply::Integer(union_sketches(view, &keys)?.estimate())))
     }),
 };
 
@@ -64,11 +64,11 @@ pub(crate) const PFMERGE: CommandSpec = CommandSpec {
     cost: CommandCost::SKETCHES,
     handler: CommandHandler::Write(|args| {
         let keys = args.remaining_keys()?;
-        Ok(Box::new(move |edit| {
+        args.write(|edit| {
             let merged = union_sketches(&edit.read_view(), &keys)?;
             replace_keep_ttl(edit, &keys[0], merged.encode())?;
             Ok(RedisReply::Done)
-        }))
+        })
     }),
 };
 

@@ -1,17 +1,17 @@
-//! Call counts and latencies per command: `SLOWLOG`, `LATENCY`, and parts of `INFO`.
+//! Slow commands and latency spikes: `SLOWLOG` and `LATENCY`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::args::parse_integer;
-use steadfast_state::commands::{CommandSpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 
 use super::clients::RedisClientInfo;
-use super::reply::{count_reply, map_reply, report_reply, text_reply};
+use super::reply::{count_reply, report_reply, text_reply};
 
 /// Default slow log length, and how much of each command is kept.
 const SLOWLOG_LEN_DEFAULT: usize = 128;
@@ -20,25 +20,11 @@ const SLOWLOG_ARG_BYTES_MAX: usize = 128;
 const SLOWLOG_LEN_MAX: i64 = 10_000;
 /// Samples kept for `LATENCY HISTORY`.
 const SPIKES_MAX: usize = 160;
-/// Most error codes that are counted apart, and the longest.
-const ERROR_CODES_MAX: usize = 128;
-const ERROR_CODE_BYTES_MAX: usize = 32;
 /// The only event of `LATENCY`.
 const LATENCY_EVENT: &str = "command";
-/// Latency buckets, by the next power of two in microseconds; the last covers 35 minutes and more.
-const BUCKETS: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct RedisPortStats {
-    /// Indexed by operation number, from 1.
-    commands: Vec<CommandLatencyStats>,
-    /// Commands handled by the connection itself, by name.
-    connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
-    hits: u64,
-    misses: u64,
-    failures: u64,
-    /// Those by error code.
-    failures_by_code: BTreeMap<String, u64>,
+pub(super) struct SlowCommands {
     slow: VecDeque<SlowlogEntry>,
     slow_count: i64,
     /// The latest latency spikes, with time and duration: one per second.
@@ -57,17 +43,6 @@ pub(super) struct SlowlogSettings {
     pub(super) latency_threshold_ms: i64,
 }
 
-#[derive(Clone, Debug, Default)]
-struct CommandLatencyStats {
-    calls: u64,
-    /// Calls that ran and returned an error.
-    failed: u64,
-    /// Calls that were refused before they ran, which `calls` leaves out.
-    rejected: u64,
-    total_time: Duration,
-    buckets: [u32; BUCKETS],
-}
-
 #[derive(Debug)]
 struct SlowlogEntry {
     id: i64,
@@ -78,15 +53,9 @@ struct SlowlogEntry {
     name: Bytes,
 }
 
-impl Default for RedisPortStats {
+impl Default for SlowCommands {
     fn default() -> Self {
         Self {
-            commands: vec![CommandLatencyStats::default(); OPERATIONS.len() + 1],
-            connection_commands: BTreeMap::new(),
-            hits: 0,
-            misses: 0,
-            failures: 0,
-            failures_by_code: BTreeMap::new(),
             slow: VecDeque::new(),
             slow_count: 0,
             latency_history: VecDeque::new(),
@@ -97,6 +66,13 @@ impl Default for RedisPortStats {
 }
 
 impl SlowlogSettings {
+    /// Returns the least duration that is recorded, in microseconds.
+    pub(super) fn recorded_from_us(self) -> u64 {
+        let slow_us = u64::try_from(self.slowlog_threshold_us).unwrap_or(u64::MAX);
+        let spike_ms = Some(self.latency_threshold_ms.unsigned_abs()).filter(|ms| 0 < *ms);
+        spike_ms.map_or(slow_us, |ms| slow_us.min(ms.saturating_mul(1_000)))
+    }
+
     /// Changes the named setting, if it is one of these and the value is valid.
     pub(super) fn set(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let value: i64 = str::from_utf8(value).ok()?.parse().ok()?;
@@ -110,7 +86,7 @@ impl SlowlogSettings {
     }
 }
 
-impl RedisPortStats {
+impl SlowCommands {
     /// Records the duration of a batch of calls, including waiting.
     pub(super) fn record_latency(
         &mut self,
@@ -120,9 +96,6 @@ impl RedisPortStats {
         crosses_shards: impl Fn(&RedisCall) -> bool,
     ) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        for call in calls {
-            self.commands[usize::from(call.operation)].record(took);
-        }
         let SlowlogSettings { slowlog_threshold_us, latency_threshold_ms, .. } = self.settings;
         if self.is_slow(took) {
             // These only waited, and one pipeline of them would fill the log. A threshold of 0 asks for all.
@@ -139,85 +112,8 @@ impl RedisPortStats {
         }
     }
 
-    /// Counts a command that a connection has answered, or an operation that it has queued for a transaction.
-    pub(super) fn count_connection_command(&mut self, name: &'static str, took: Duration, reply: &RedisReply) {
-        let counted = match CommandSpec::by_name(name.as_bytes()) {
-            Some((number, _)) => &mut self.commands[usize::from(number)],
-            None => self.connection_commands.entry(name).or_default(),
-        };
-        counted.record(took);
-        if let Some(failure) = reply.failure() {
-            counted.failed += 1;
-            self.count_failure(failure);
-        }
-    }
-
-    /// Counts a command that was refused before it ran.
-    pub(super) fn count_rejection(&mut self, name: &[u8], why: &Failure) {
-        self.count_failure(why);
-        if let Some((number, _)) = CommandSpec::by_name(name) {
-            self.commands[usize::from(number)].rejected += 1;
-        }
-    }
-
-    fn count_failure(&mut self, failure: &Failure) {
-        let prefix = failure.kind().prefix();
-        self.count_error(if prefix.is_empty() { failure.message() } else { prefix });
-    }
-
-    /// Counts an error reply, whose first word is its code. Scripts can invent any number of codes.
-    fn count_error(&mut self, text: &str) {
-        self.failures += 1;
-        let code = text.split(' ').next().unwrap_or_default();
-        let is_plain =
-            code.len() <= ERROR_CODE_BYTES_MAX && code.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
-        if let Some(count) = self.failures_by_code.get_mut(code) {
-            *count += 1;
-        } else if is_plain && self.failures_by_code.len() < ERROR_CODES_MAX {
-            self.failures_by_code.insert(code.to_owned(), 1);
-        }
-    }
-
-    pub(super) fn count_hits_and_misses(&mut self, call: &RedisCall, output: &RedisReply) {
-        match output {
-            RedisReply::Failed(failure) => {
-                self.count_failure(failure);
-                self.commands[usize::from(call.operation)].failed += 1;
-            }
-            RedisReply::Error(text) => {
-                self.count_error(text);
-                self.commands[usize::from(call.operation)].failed += 1;
-            }
-            _ if call.is_write() => {}
-            RedisReply::Nil | RedisReply::NilList => self.misses += 1,
-            RedisReply::List(list) if CommandSpec::by_number(call.operation).is_some_and(|it| it.name == "MGET") => {
-                list.iter().for_each(|output| self.count_hits_and_misses(call, output));
-            }
-            RedisReply::List(list) | RedisReply::Set(list) if list.is_empty() => self.misses += 1,
-            RedisReply::Map(pairs) if pairs.is_empty() => self.misses += 1,
-            RedisReply::Bytes(_) | RedisReply::List(_) | RedisReply::Set(_) | RedisReply::Map(_) => self.hits += 1,
-            RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
-            RedisReply::Done
-            | RedisReply::Integer(_)
-            | RedisReply::Number(_)
-            | RedisReply::Boolean(_)
-            | RedisReply::BigNumber(_)
-            | RedisReply::Verbatim(_)
-            | RedisReply::Status(_)
-            | RedisReply::Pairs(_)
-            | RedisReply::Named(_) => {}
-        }
-    }
-
     pub(super) fn settings_mut(&mut self) -> &mut SlowlogSettings {
         &mut self.settings
-    }
-
-    pub(super) fn reset_command_counters(&mut self) {
-        self.commands.fill(CommandLatencyStats::default());
-        self.connection_commands.clear();
-        self.failures_by_code.clear();
-        (self.hits, self.misses, self.failures) = (0, 0, 0);
     }
 
     fn is_slow(&self, took: Duration) -> bool {
@@ -292,24 +188,6 @@ impl RedisPortStats {
         RedisReply::Integer(resets.into())
     }
 
-    /// Returns the commands that were called, with their client-facing names.
-    fn called_commands(&self) -> impl Iterator<Item = (String, &CommandLatencyStats)> {
-        let operations = OPERATIONS.iter().map(|it| &it.name).zip(&self.commands[1..]);
-        let counted = operations.chain(&self.connection_commands).filter(|(_, it)| 0 < it.calls + it.rejected);
-        counted.map(|(name, counted)| (name.to_ascii_lowercase(), counted))
-    }
-
-    pub(super) fn latency_histogram(&self, names: &[Bytes]) -> RedisReply {
-        let is_meant =
-            |asked: &str| names.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(asked.as_bytes()));
-        let of = |(name, counted): (String, &CommandLatencyStats)| {
-            let upto = counted.cumulative_buckets().map(|(us, calls)| (count_reply(us), count_reply(calls)));
-            let shown = [("calls", count_reply(counted.calls)), ("histogram_usec", RedisReply::Map(upto.collect()))];
-            (text_reply(&name), map_reply(shown))
-        };
-        RedisReply::Map(self.called_commands().filter(|(name, _)| is_meant(name)).map(of).collect())
-    }
-
     /// Draws a line for each recent spike.
     pub(super) fn latency_graph(&self, event: &Bytes) -> Result<RedisReply, Failure> {
         if !is_known_latency_event(event) || self.latency_history.is_empty() {
@@ -342,71 +220,6 @@ impl RedisPortStats {
             self.longest.as_millis(),
             took.as_millis(),
         )
-    }
-
-    pub(super) fn write_stats(&self, out: &mut String) {
-        let commands = self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum::<u64>();
-        let Self { hits, misses, failures, .. } = self;
-        write!(
-            out,
-            "total_commands_processed:{commands}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n\
-             total_error_replies:{failures}\r\n"
-        )
-        .expect("a text takes all");
-    }
-
-    pub(super) fn write_errorstats(&self, out: &mut String) {
-        for (code, count) in &self.failures_by_code {
-            write!(out, "errorstat_{code}:count={count}\r\n").expect("a text takes all");
-        }
-    }
-
-    pub(super) fn write_commandstats(&self, out: &mut String) {
-        for (name, CommandLatencyStats { calls, failed, rejected, total_time, .. }) in self.called_commands() {
-            let us = total_time.as_micros();
-            #[expect(clippy::cast_precision_loss, reason = "it is shown with two digits")]
-            let each = us as f64 / (*calls).max(1) as f64;
-            write!(
-                out,
-                "cmdstat_{name}:calls={calls},usec={us},usec_per_call={each:.2},rejected_calls={rejected},\
-                 failed_calls={failed}\r\n"
-            )
-            .expect("a text takes all");
-        }
-    }
-
-    pub(super) fn write_latencystats(&self, out: &mut String) {
-        for (name, counted) in self.called_commands() {
-            let [half, most, nearly_all] = [500, 990, 999].map(|part| counted.quantile_us(part));
-            write!(out, "latency_percentiles_usec_{name}:p50={half},p99={most},p99.9={nearly_all}\r\n")
-                .expect("a text takes all");
-        }
-    }
-}
-
-impl CommandLatencyStats {
-    fn record(&mut self, took: Duration) {
-        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
-        self.calls += 1;
-        self.total_time += took;
-        self.buckets[bucket.min(BUCKETS - 1)] += 1;
-    }
-
-    /// Returns microseconds, ascending, and how many calls took that long or less.
-    fn cumulative_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
-        let mut calls = 0;
-        let buckets = self.buckets.iter().enumerate().filter(|(_, count)| 0 < **count);
-        buckets.map(move |(bucket, count)| {
-            calls += u64::from(*count);
-            (1 << bucket, calls)
-        })
-    }
-
-    /// Returns the latency in microseconds at this quantile, given in thousandths.
-    fn quantile_us(&self, thousandths: u64) -> u64 {
-        let enough = |(_, calls): &(u64, u64)| self.calls * thousandths <= calls * 1_000;
-        self.cumulative_buckets().find(enough).map_or(0, |(us, _)| us)
     }
 }
 
@@ -459,7 +272,7 @@ mod tests {
 
     #[tokio::test]
     async fn latency_spikes_are_kept_one_per_second() {
-        let (mut stats, client) = (RedisPortStats::default(), test_client());
+        let (mut stats, client) = (SlowCommands::default(), test_client());
         for (at_ms, took_ms) in [(5_000, 99), (6_000, 100), (6_900, 300), (8_000, 200)] {
             stats.record_latency(&[test_call("GET")], &client, (at_ms, Duration::from_millis(took_ms)), |_| false);
         }
@@ -480,28 +293,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn commands_are_counted_in_latency_buckets() {
-        let (mut stats, client) = (RedisPortStats::default(), test_client());
-        for us in [0, 1, 2, 3, 4, 5, u64::MAX] {
-            stats.record_latency(
-                &[test_call("GET"), test_call("SET")],
-                &client,
-                (0, Duration::from_micros(us)),
-                |_| false,
-            );
-        }
-        let histogram = encode_as_resp2(&stats.latency_histogram(&["get".into(), "x".into()]));
-        let expected = "*2 $3 get *4 $5 calls :7 $14 histogram_usec \
-                        *10 :1 :2 :2 :3 :4 :5 :8 :6 :2147483648 :7";
-        assert_eq!(histogram, expected);
-        let mut info = String::new();
-        stats.write_latencystats(&mut info);
-        assert!(info.starts_with("latency_percentiles_usec_get:p50=4,p99=2147483648,"), "{info}");
-    }
-
-    #[tokio::test]
     async fn slowlog_collapses_runs_of_gets_and_sets_in_a_pipeline() {
-        let (mut stats, client) = (RedisPortStats::default(), test_client());
+        let (mut stats, client) = (SlowCommands::default(), test_client());
         let calls = ["GET", "GET", "SUNION", "SUNION", "GET"].map(test_call);
         stats.record_latency(&calls, &client, (0, Duration::from_secs(1)), |_| false);
         let names: Vec<_> = stats.slow.iter().map(|slow| slow.args[0].clone()).collect();
@@ -513,8 +306,8 @@ mod tests {
 
     #[tokio::test]
     async fn slowlog_threshold_is_configurable() {
-        let (mut stats, client) = (RedisPortStats::default(), test_client());
-        let slow = |stats: &mut RedisPortStats, us| {
+        let (mut stats, client) = (SlowCommands::default(), test_client());
+        let slow = |stats: &mut SlowCommands, us| {
             stats.record_latency(&[test_call("GET")], &client, (0, Duration::from_micros(us)), |_| false);
             stats.slow.len()
         };

@@ -1,0 +1,53 @@
+//! Keeps a node within its memory limit while a shard has two versions of its data (decision 34).
+//!
+//! A view, such as a snapshot in progress, retains whatever writes replace: values, nodes of trees and leaves of
+//! collections. The process's resident size counts all of that, and what the allocator wastes besides. As it nears the
+//! limit, a shard that has views pauses after each entry, so that its writes would take [`FILL_TIME`] to use up what is
+//! left. A leader pauses before it proposes again, and a follower before it applies.
+
+use std::time::Duration;
+
+use steadfast_codec::Encode;
+use steadfast_state::entry::TimestampedLogCommands;
+
+use crate::sys::memory::ProcessMemory;
+
+/// Writes are slowed once less than 1/N of the limit is left for them.
+const SLOW_BELOW_DIVISOR: u64 = 4;
+/// The last 1/N of the limit is left to everything else.
+const RESERVE_DIVISOR: u64 = 16;
+const FILL_TIME: Duration = Duration::from_secs(2);
+/// So that writes do not time out, and a follower that is elected can soon take over.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// What a command may copy besides its own bytes: a leaf.
+const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MemoryHeadroom(pub(crate) Option<ProcessMemory>);
+
+impl MemoryHeadroom {
+    pub(crate) fn is_limited(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether `bytes` more fit.
+    pub(crate) fn has_room_for(self, bytes: u64) -> bool {
+        self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
+    }
+
+    /// Returns how long a shard with views must pause after an entry.
+    pub(crate) fn pause_after(self, entry: &TimestampedLogCommands) -> Option<Duration> {
+        let memory = self.0?;
+        let usable_bytes =
+            Some(usable_bytes(memory)).filter(|usable| *usable < memory.limit_bytes / SLOW_BELOW_DIVISOR)?;
+        let commands: usize = entry.commands.iter().filter_map(|it| Some(it.as_write_request()?.commands.len())).sum();
+        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND;
+        let pause = FILL_TIME.as_nanos() * retained_bytes as u128 / u128::from(usable_bytes.max(1));
+        // A timer cannot wait less.
+        (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))
+    }
+}
+
+fn usable_bytes(memory: ProcessMemory) -> u64 {
+    (memory.limit_bytes - memory.limit_bytes / RESERVE_DIVISOR).saturating_sub((memory.resident_bytes)())
+}

@@ -1,0 +1,8 @@
+//! The memory of the process, and its limit.
+
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessMemory {
+    pub limit_bytes: u64,
+    /// Measures the resident size. It must not block.
+    pub resident_bytes: fn() -> u64,
+}

@@ -1,0 +1,91 @@
+//! A node near its memory limit, while a shard has two versions of its data.
+
+use std::cell::{Cell, RefCell};
+
+use super::*;
+use crate::replica::Shard;
+
+const LIMIT_BYTES: u64 = 16 << 20;
+/// Leaves 64 KiB before the reserve.
+const NEARLY_FULL_BYTES: u64 = (15 << 20) - (64 << 10);
+
+thread_local! {
+    static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+}
+
+async fn start_limited_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
+    let memory = Some(ProcessMemory { limit_bytes: LIMIT_BYTES, resident_bytes: || RESIDENT_BYTES.get() });
+    let mut hosts = Vec::new();
+    for host in 0..3 {
+        hosts.push(start_fresh_host(fabric, host, SimHostOptions { memory, ..SimHostOptions::default() }).await);
+    }
+    hosts
+}
+
+fn replica(host: &SimHost) -> Shard {
+    host.node.inner.replicas.get(SHARD).expect("every host has one")
+}
+
+/// Returns how long it takes until `reader` has applied ten writes.
+async fn time_of_ten_writes(leader: &SimHost, reader: &SimHost) -> Duration {
+    let began = Instant::now();
+    for number in 0..10 {
+        leader.put(number).await.expect("it is slowed, not refused");
+    }
+    let written = replica(leader).read_applied_state().position;
+    replica(reader).watch_progress().wait_for(|it| written <= it.position).await.expect("it runs");
+    began.elapsed()
+}
+
+#[test]
+fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        for at in [leader, follower] {
+            for (has_view, resident_bytes) in [(true, 0), (false, NEARLY_FULL_BYTES), (true, NEARLY_FULL_BYTES)] {
+                let view = has_view.then(|| replica(&hosts[at]).read_applied_state().state.clone());
+                RESIDENT_BYTES.set(resident_bytes);
+                let took = time_of_ten_writes(&hosts[leader], &hosts[at]).await;
+                let is_slowed = Duration::from_millis(500) < took;
+                assert_eq!(is_slowed, has_view && 0 < resident_bytes, "{took:?} at {at}, with {resident_bytes} bytes");
+                drop(view);
+            }
+        }
+    });
+}
+
+#[test]
+fn follower_frees_its_state_before_it_installs_a_snapshot_that_would_not_fit() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        time_of_ten_writes(&hosts[leader], &hosts[follower]).await;
+        (0..3).filter(|it| *it != follower).for_each(|it| fabric.partition(&format!("m{it}"), &format!("m{follower}")));
+        for number in 10..13 {
+            hosts[leader].put(number).await.expect("two are a majority");
+            hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+        }
+        sleep(2 * limits::PEER_SILENCE_MAX).await;
+        RESIDENT_BYTES.set(LIMIT_BYTES);
+        fabric.heal_all();
+        let (outdated, seen) = (replica(&hosts[follower]), RefCell::new(Vec::new()));
+        let installed = timeout(PATIENCE, async {
+            while outdated.read_applied_state().state.key_count() < 13 {
+                seen.borrow_mut().push(outdated.read_applied_state().state.key_count());
+                if seen.borrow().last() == Some(&0) {
+                    let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+                    let key = Key::try_from(Bytes::from("key 1")).unwrap();
+                    let read = hosts[follower].node.get(key, stale, Instant::now() + PATIENCE).await;
+                    assert!(read.expect("it waits").body.is_some(), "no read sees it empty");
+                }
+                sleep(Duration::from_millis(1)).await;
+            }
+        });
+        installed.await.expect("it gets the snapshot");
+        seen.borrow_mut().dedup();
+        assert_eq!(*seen.borrow(), [10, 0]);
+    });
+}

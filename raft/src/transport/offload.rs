@@ -1,0 +1,160 @@
+//! Serves a peer's requests on other threads than that of its connection.
+//!
+//! A connection stops polling its requests while its responses are stuck, so that they build no more. Tasks elsewhere
+//! would go on, so they stop too once the responses that it has yet to collect reach the same bound.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures_util::{pending, poll};
+use steadfast_codec::limits;
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+
+use crate::sys::runtime::RuntimeHandlePool;
+
+/// The tasks of one connection. Cheap to clone; clones share state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestOffloader(Arc<UncollectedResponses>);
+
+#[derive(Debug, Default)]
+struct UncollectedResponses {
+    bytes: AtomicUsize,
+    collected: Notify,
+}
+
+/// Where a request is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OffloadTarget {
+    /// On the next thread in turn.
+    AnyThread,
+    /// On this thread, where it is first polled after the requests before it. That poll must not build a large response.
+    InOrderOn(usize),
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl RequestOffloader {
+    /// Returns the response that `serve` builds. If the connection ends, so does its task.
+    pub(crate) async fn run<F>(
+        &self,
+        threads: &RuntimeHandlePool,
+        target: OffloadTarget,
+        serve: impl FnOnce() -> F + Send + 'static,
+    ) -> Bytes
+    where
+        F: Future<Output = Bytes> + Send + 'static,
+    {
+        let thread = match target {
+            OffloadTarget::AnyThread => threads.next_in_turn(),
+            OffloadTarget::InOrderOn(thread) => thread,
+        };
+        if threads.is_main(thread) {
+            return serve().await;
+        }
+        let uncollected = Arc::clone(&self.0);
+        let task = threads.spawn_on(thread, Box::pin(async move { uncollected.build(serve(), target).await }));
+        let _abort = AbortOnDrop(task.abort_handle());
+        let response = match task.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(response) => response,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // Its thread has stopped with the node. Only a lost connection says that the outcome is unknown.
+            Err(Err(_cancelled)) => std::future::pending().await,
+        };
+        if limits::RESPONSES_QUEUED_BYTES_MAX <= self.0.bytes.fetch_sub(response.len(), SeqCst) {
+            self.0.collected.notify_waiters();
+        }
+        response
+    }
+}
+
+impl UncollectedResponses {
+    async fn build(&self, serve: impl Future<Output = Bytes>, target: OffloadTarget) -> Bytes {
+        let mut serve = pin!(serve);
+        if target == OffloadTarget::AnyThread {
+            self.wait_for_room().await;
+        }
+        loop {
+            if let Poll::Ready(response) = poll!(&mut serve) {
+                self.bytes.fetch_add(response.len(), SeqCst);
+                return response;
+            }
+            pending!();
+            self.wait_for_room().await;
+        }
+    }
+
+    async fn wait_for_room(&self) {
+        loop {
+            let collected = self.collected.notified();
+            if self.bytes.load(SeqCst) < limits::RESPONSES_QUEUED_BYTES_MAX {
+                return;
+            }
+            collected.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroUsize;
+    use std::time::Duration;
+
+    use tokio::runtime::Handle;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::sys::runtime::RuntimeThreadsGuard;
+
+    const OTHER_THREAD: OffloadTarget = OffloadTarget::InOrderOn(1);
+
+    fn two_threads() -> (RuntimeHandlePool, RuntimeThreadsGuard) {
+        RuntimeHandlePool::start(&Handle::current(), NonZeroUsize::new(2).unwrap(), Duration::ZERO).unwrap()
+    }
+
+    #[tokio::test]
+    async fn offloaded_requests_take_turns_on_all_threads() {
+        let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
+        let mut were_elsewhere = Vec::new();
+        for _ in 0..4 {
+            let name = || async { Bytes::from(std::thread::current().name().unwrap().to_owned()) };
+            were_elsewhere.push(offloader.run(&threads, OffloadTarget::AnyThread, name).await == "node-1");
+        }
+        assert_eq!(were_elsewhere, [false, true, false, true]);
+    }
+
+    #[tokio::test]
+    async fn offloaded_request_stops_until_large_responses_are_collected() {
+        let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
+        let (resume, resumed) = oneshot::channel();
+        let (finish, mut finished) = oneshot::channel();
+        let mut small = pin!(offloader.run(&threads, OTHER_THREAD, || async move {
+            resumed.await.unwrap();
+            finish.send(()).unwrap();
+            Bytes::new()
+        }));
+        let (build, built) = oneshot::channel();
+        let mut large = pin!(offloader.run(&threads, OTHER_THREAD, || async move {
+            built.await.unwrap();
+            Bytes::from(vec![0; limits::RESPONSES_QUEUED_BYTES_MAX])
+        }));
+        assert!(poll!(&mut small).is_pending() && poll!(&mut large).is_pending());
+        for step in [build, resume] {
+            step.send(()).unwrap();
+            // That thread runs its tasks in the order in which they were woken.
+            threads.spawn_on(1, async {}).await.unwrap();
+        }
+        assert!(finished.try_recv().is_err());
+        large.await;
+        small.await;
+    }
+}

@@ -1,0 +1,51 @@
+//! Changes that keep a key where it is in the tree, and its allocation too unless a view or a reply shares that.
+
+use steadfast_codec::types::{Key, LogTime, Revision, Value};
+
+use super::event::KeyEffect;
+use super::stored::StoredKeyValue;
+use super::tree::{DeadlineOrder, TreeOrder};
+use super::usage::KeyTotals;
+use super::{Keyspace, KeyspaceWriteView};
+
+impl Keyspace {
+    /// Overwrites a string with one of the same length, if neither has a deadline. Returns whether it did.
+    pub(super) fn try_overwrite(&mut self, key: &Key, value: &Value, revision: Revision) -> bool {
+        let Some(StoredKeyValue::String(string)) = self.stored.get_mut(key.sort_key()) else { return false };
+        string.try_overwrite(value.as_bytes(), revision)
+    }
+
+    /// Changes the deadline of a stored key, and returns the one before.
+    fn replace_deadline(&mut self, key: &Key, deadline: Option<LogTime>, revision: Revision) -> Option<LogTime> {
+        let stored = self.stored.get_mut(key.sort_key()).expect("the caller has seen it");
+        let (replaced, before) = (stored.deadline(), KeyTotals::for_key(stored));
+        // First, since the index shares a string's allocation.
+        if replaced.is_some() {
+            self.deadlines.remove_present(&DeadlineOrder::sort_key(stored));
+            self.expiring_bytes -= before.bytes;
+        }
+        stored.set_deadline(deadline, revision);
+        if deadline.is_some() {
+            self.deadlines.insert(stored.to_deadline_index_entry());
+            self.expiring_bytes += before.bytes;
+        }
+        let after = KeyTotals::for_key(stored);
+        self.stored.update_usage(key.sort_key(), before, after);
+        self.namespaces.update_usage(key.sort_key(), |usage| usage + after - before);
+        replaced
+    }
+}
+
+impl KeyspaceWriteView<'_> {
+    /// Sets or removes the deadline of a key, if it exists, whatever the default of its namespace.
+    pub(crate) fn set_deadline(&mut self, key: &Key, deadline: Option<LogTime>) {
+        if self.get(key).is_some() {
+            let revision = self.mark_changed(key);
+            let replaced = self.keyspace.replace_deadline(key, deadline, revision);
+            self.record_event(
+                key,
+                KeyEffect::Put { created: false, new_deadline: deadline.is_some() && deadline != replaced },
+            );
+        }
+    }
+}

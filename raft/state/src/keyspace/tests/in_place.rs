@@ -1,0 +1,60 @@
+//! Changes in place against storing the key again, with and without a view.
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use steadfast_codec::types::{Key, LogTime, Value};
+
+use crate::context::CommandLimitsAndSeed;
+use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::{AppliedKeyChanges, Keyspace};
+use crate::values::hash::Hash;
+
+/// Returns an equal keyspace that shares no allocation of a key with this one.
+fn rebuilt(keyspace: &Keyspace) -> Keyspace {
+    let mut copy = Keyspace::new(keyspace.now(), keyspace.revision());
+    for stored in keyspace.iter() {
+        let (key, revision, deadline) = (stored.to_key(), stored.revision(), stored.deadline());
+        copy.store(match stored {
+            StoredKeyValue::String(it) => StoredKeyValue::new(&key, &it.value(), revision, deadline),
+            StoredKeyValue::Collection(it) => {
+                StoredKeyValue::from_collection(&key, it.collection.clone(), revision, deadline)
+            }
+        });
+    }
+    copy
+}
+
+#[test]
+fn changes_in_place_keep_the_totals_and_are_hidden_from_views() {
+    let (mut random, mut keyspace, mut view) = (StdRng::seed_from_u64(1), Keyspace::default(), None);
+    for step in 0..3_000 {
+        if step % 100 == 0 {
+            view = random.random_bool(0.5).then(|| (keyspace.clone(), rebuilt(&keyspace)));
+        }
+        let key = Key::try_from(Bytes::from(format!("k{}", random.random_range(0..100)))).unwrap();
+        let deadline = random.random_bool(0.5).then(|| LogTime(random.random_range(1..4)));
+        let (mut changes, existed) = (AppliedKeyChanges::default(), keyspace.get(&key).is_some());
+        let mut edit = keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0));
+        match random.random_range(0..5) {
+            0 | 1 => {
+                let value = Value::try_from(Bytes::from(vec![random.random(); random.random_range(1..3)])).unwrap();
+                assert_eq!(edit.put_and_report_if_existed(&key, &value, deadline), existed);
+                assert_eq!(edit.get_string(&key).unwrap().unwrap().value(), value);
+            }
+            2 if !existed => {
+                edit.update_collection(&key, |hash: &mut Hash| Ok(hash.set(b"f", b"v", LogTime(0)))).unwrap();
+                continue;
+            }
+            _ => edit.set_deadline(&key, deadline),
+        }
+        if let Some(stored) = keyspace.get(&key) {
+            assert_eq!((stored.deadline(), stored.revision()), (deadline, keyspace.revision()));
+        }
+        if step % 10 == 0 {
+            let copy = rebuilt(&keyspace);
+            assert!(keyspace == copy && keyspace.stored.root.usage() == copy.stored.root.usage(), "step {step}");
+            assert!(view.as_ref().is_none_or(|(view, before)| view == before), "step {step}");
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Call counts and latencies per command, for `INFO` and `LATENCY HISTOGRAM`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_state::commands::{CommandSpec, OPERATIONS};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::failure::Failure;
+
+use super::reply::{count_reply, map_reply, text_reply};
+
+/// Most error codes that are counted apart, and the longest.
+const ERROR_CODES_MAX: usize = 128;
+const ERROR_CODE_BYTES_MAX: usize = 32;
+/// Latency buckets, by the next power of two in microseconds; the last covers 35 minutes and more.
+const BUCKETS: usize = 32;
+
+/// Counters for each thread, so that commands on different threads share no lock.
+#[derive(Debug)]
+pub(super) struct PerThreadCounters(Box<[Mutex<CommandCounters>]>);
+
+#[derive(Debug)]
+pub(super) struct CommandCounters {
+    /// Indexed by operation number, from 1.
+    commands: Vec<CommandLatencyStats>,
+    /// Commands handled by the connection itself, by name.
+    connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
+    hits: u64,
+    misses: u64,
+    failures: u64,
+    /// Those by error code.
+    failures_by_code: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct CommandLatencyStats {
+    calls: u64,
+    /// Calls that ran and returned an error.
+    failed: u64,
+    /// Calls that were refused before they ran, which `calls` leaves out.
+    rejected: u64,
+    total_time: Duration,
+    buckets: [u64; BUCKETS],
+}
+
+impl PerThreadCounters {
+    pub(super) fn new(threads: usize) -> Self {
+        Self((0..threads).map(|_| Mutex::default()).collect())
+    }
+
+    pub(super) fn of_this_thread(&self) -> MutexGuard<'_, CommandCounters> {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
+        lock(&self.0[THREAD.with(|thread| *thread) % self.0.len()])
+    }
+
+    pub(super) fn sum(&self) -> CommandCounters {
+        let mut sum = CommandCounters::default();
+        self.0.iter().for_each(|counters| sum.add(&lock(counters)));
+        sum
+    }
+
+    pub(super) fn reset(&self) {
+        self.0.iter().for_each(|counters| *lock(counters) = CommandCounters::default());
+    }
+}
+
+fn lock(counters: &Mutex<CommandCounters>) -> MutexGuard<'_, CommandCounters> {
+    counters.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Default for CommandCounters {
+    fn default() -> Self {
+        Self {
+            commands: vec![CommandLatencyStats::default(); OPERATIONS.len() + 1],
+            connection_commands: BTreeMap::new(),
+            hits: 0,
+            misses: 0,
+            failures: 0,
+            failures_by_code: BTreeMap::new(),
+        }
+    }
+}
+
+impl CommandCounters {
+    fn add(&mut self, other: &Self) {
+        self.commands.iter_mut().zip(&other.commands).for_each(|(sum, counted)| sum.add(counted));
+        for (name, counted) in &other.connection_commands {
+            self.connection_commands.entry(name).or_default().add(counted);
+        }
+        for (code, count) in &other.failures_by_code {
+            *self.failures_by_code.entry(code.clone()).or_default() += count;
+        }
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.failures += other.failures;
+    }
+
+    /// Counts a batch of calls, whose duration includes waiting. Reads that did not fit have no reply yet.
+    pub(super) fn count_batch(&mut self, calls: &[RedisCall], outputs: &[RedisReply], took: Duration) {
+        calls.iter().for_each(|call| self.commands[usize::from(call.operation)].record(took));
+        calls.iter().zip(outputs).for_each(|(call, output)| self.count_hits_and_misses(call, output));
+    }
+
+    /// Counts a command that a connection has answered, or an operation that it has queued for a transaction.
+    pub(super) fn count_connection_command(&mut self, name: &'static str, took: Duration, reply: &RedisReply) {
+        let counted = match CommandSpec::by_name(name.as_bytes()) {
+            Some((number, _)) => &mut self.commands[usize::from(number)],
+            None => self.connection_commands.entry(name).or_default(),
+        };
+        counted.record(took);
+        if let Some(failure) = reply.failure() {
+            counted.failed += 1;
+            self.count_failure(failure);
+        }
+    }
+
+    /// Counts a command that was refused before it ran.
+    pub(super) fn count_rejection(&mut self, name: &[u8], why: &Failure) {
+        self.count_failure(why);
+        if let Some((number, _)) = CommandSpec::by_name(name) {
+            self.commands[usize::from(number)].rejected += 1;
+        }
+    }
+
+    fn count_failure(&mut self, failure: &Failure) {
+        let prefix = failure.kind().prefix();
+        self.count_error(if prefix.is_empty() { failure.message() } else { prefix });
+    }
+
+    /// Counts an error reply, whose first word is its code. Scripts can invent any number of codes.
+    fn count_error(&mut self, text: &str) {
+        self.failures += 1;
+        let code = text.split(' ').next().unwrap_or_default();
+        let is_plain =
+            code.len() <= ERROR_CODE_BYTES_MAX && code.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
+        if let Some(count) = self.failures_by_code.get_mut(code) {
+            *count += 1;
+        } else if is_plain && self.failures_by_code.len() < ERROR_CODES_MAX {
+            self.failures_by_code.insert(code.to_owned(), 1);
+        }
+    }
+
+    fn count_hits_and_misses(&mut self, call: &RedisCall, output: &RedisReply) {
+        match output {
+            RedisReply::Failed(failure) => {
+                self.count_failure(failure);
+                self.commands[usize::from(call.operation)].failed += 1;
+            }
+            RedisReply::Error(text) => {
+                self.count_error(text);
+                self.commands[usize::from(call.operation)].failed += 1;
+            }
+            _ if call.is_write() => {}
+            RedisReply::Nil | RedisReply::NilList => self.misses += 1,
+            RedisReply::List(list) if CommandSpec::by_number(call.operation).is_some_and(|it| it.name == "MGET") => {
+                list.iter().for_each(|output| self.count_hits_and_misses(call, output));
+            }
+            RedisReply::List(list) | RedisReply::Set(list) if list.is_empty() => self.misses += 1,
+            RedisReply::Map(pairs) if pairs.is_empty() => self.misses += 1,
+            RedisReply::Bytes(_) | RedisReply::List(_) | RedisReply::Set(_) | RedisReply::Map(_) => self.hits += 1,
+            RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
+            RedisReply::Done
+            | RedisReply::Integer(_)
+            | RedisReply::Number(_)
+            | RedisReply::Boolean(_)
+            | RedisReply::BigNumber(_)
+            | RedisReply::Verbatim(_)
+            | RedisReply::Status(_)
+            | RedisReply::Pairs(_)
+            | RedisReply::Named(_) => {}
+        }
+    }
+
+    /// Returns the commands that were called, with their client-facing names.
+    fn called_commands(&self) -> impl Iterator<Item = (String, &CommandLatencyStats)> {
+        let operations = OPERATIONS.iter().map(|it| &it.name).zip(&self.commands[1..]);
+        let counted = operations.chain(&self.connection_commands).filter(|(_, it)| 0 < it.calls + it.rejected);
+        counted.map(|(name, counted)| (name.to_ascii_lowercase(), counted))
+    }
+
+    pub(super) fn latency_histogram(&self, names: &[Bytes]) -> RedisReply {
+        let is_meant =
+            |asked: &str| names.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(asked.as_bytes()));
+        let of = |(name, counted): (String, &CommandLatencyStats)| {
+            let upto = counted.cumulative_buckets().map(|(us, calls)| (count_reply(us), count_reply(calls)));
+            let shown = [("calls", count_reply(counted.calls)), ("histogram_usec", RedisReply::Map(upto.collect()))];
+            (text_reply(&name), map_reply(shown))
+        };
+        RedisReply::Map(self.called_commands().filter(|(name, _)| is_meant(name)).map(of).collect())
+    }
+
+    pub(super) fn write_stats(&self, out: &mut String) {
+        let commands = self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum::<u64>();
+        let Self { hits, misses, failures, .. } = self;
+        write!(
+            out,
+            "total_commands_processed:{commands}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n\
+             total_error_replies:{failures}\r\n"
+        )
+        .expect("a text takes all");
+    }
+
+    pub(super) fn write_errorstats(&self, out: &mut String) {
+        for (code, count) in &self.failures_by_code {
+            write!(out, "errorstat_{code}:count={count}\r\n").expect("a text takes all");
+        }
+    }
+
+    pub(super) fn write_commandstats(&self, out: &mut String) {
+        for (name, CommandLatencyStats { calls, failed, rejected, total_time, .. }) in self.called_commands() {
+            let us = total_time.as_micros();
+            #[expect(clippy::cast_precision_loss, reason = "it is shown with two digits")]
+            let each = us as f64 / (*calls).max(1) as f64;
+            write!(
+                out,
+                "cmdstat_{name}:calls={calls},usec={us},usec_per_call={each:.2},rejected_calls={rejected},\
+                 failed_calls={failed}\r\n"
+            )
+            .expect("a text takes all");
+        }
+    }
+
+    pub(super) fn write_latencystats(&self, out: &mut String) {
+        for (name, counted) in self.called_commands() {
+            let [half, most, nearly_all] = [500, 990, 999].map(|part| counted.quantile_us(part));
+            write!(out, "latency_percentiles_usec_{name}:p50={half},p99={most},p99.9={nearly_all}\r\n")
+                .expect("a text takes all");
+        }
+    }
+}
+
+impl CommandLatencyStats {
+    fn add(&mut self, other: &Self) {
+        self.calls += other.calls;
+        self.failed += other.failed;
+        self.rejected += other.rejected;
+        self.total_time += other.total_time;
+        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
+    }
+
+    fn record(&mut self, took: Duration) {
+        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
+        self.calls += 1;
+        self.total_time += took;
+        self.buckets[bucket.min(BUCKETS - 1)] += 1;
+    }
+
+    /// Returns microseconds, ascending, and how many calls took that long or less.
+    fn cumulative_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        let mut calls = 0;
+        let buckets = self.buckets.iter().enumerate().filter(|(_, count)| 0 < **count);
+        buckets.map(move |(bucket, count)| {
+            calls += *count;
+            (1 << bucket, calls)
+        })
+    }
+
+    /// Returns the latency in microseconds at this quantile, given in thousandths.
+    fn quantile_us(&self, thousandths: u64) -> u64 {
+        let enough = |(_, calls): &(u64, u64)| self.calls * thousandths <= calls * 1_000;
+        self.cumulative_buckets().find(enough).map_or(0, |(us, _)| us)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::reply::{ReplyBuffer, RespVersion};
+    use super::*;
+
+    #[test]
+    fn commands_of_all_threads_are_counted_in_latency_buckets() {
+        let counters = PerThreadCounters::new(3);
+        let call = |name: &[u8]| RedisCall::new(CommandSpec::by_name(name).expect("it is listed").0, vec!["k".into()]);
+        let calls = [call(b"GET"), call(b"SET")];
+        std::thread::scope(|scope| {
+            for us in [0, 1, 2, 3, 4, 5, 1 << 40] {
+                let (counters, calls) = (&counters, &calls);
+                scope.spawn(move || counters.of_this_thread().count_batch(calls, &[], Duration::from_micros(us)));
+            }
+        });
+        let (sum, mut histogram, mut info) = (counters.sum(), ReplyBuffer::default(), String::new());
+        histogram.put(&sum.latency_histogram(&["get".into(), "x".into()]), RespVersion::Resp2);
+        let expected = "*2 $3 get *4 $5 calls :7 $14 histogram_usec *10 :1 :2 :2 :3 :4 :5 :8 :6 :2147483648 :7";
+        assert_eq!(histogram.to_text(), expected);
+        sum.write_latencystats(&mut info);
+        assert!(info.starts_with("latency_percentiles_usec_get:p50=4,p99=2147483648,"), "{info}");
+    }
+}
