@@ -497,7 +497,7 @@ mod tests {
             "http-put steadfast 9,000 900 us 9.00 ms 100 us 45.5 us 2.00 KiB 0.05 25 %",
             "http-put etcd 2,000 4.00 ms 40.0 ms 400 us 214 us 2.00 KiB - 25 %",
             // 4, 8 and 3 times the rate; 0.25, 0.125 and 0.3 times the latency.
-            "steadfast times 4.00 0.25 0.25 0.25 0.212 rates from 3.00 to 8.00",
+            "steadfast times 4.00 0.25 0.25 0.25 0.21 rates from 3.00 to 8.00",
             "http-put etcd: 2 x 503 \\x07",
         ] {
             assert!(lines.iter().any(|it| it == line), "no {line:?} in\n{text}");

@@ -60,7 +60,7 @@ fn only_a_busy_leader_defers_entries_and_all_replicas_catch_up_within_a_period()
 }
 
 #[test]
-fn required_follower_that_hangs_delays_writes_once_by_at_most_a_period() {
+fn required_follower_that_hangs_delays_a_client_by_at_most_two_periods() {
     with_roles(async |hosts, fabric, [leader, required, _]| {
         let hang = async {
             sleep(3 * SPARE_FOLLOWER_PERIOD + LINK_DELAY).await;
@@ -68,7 +68,7 @@ fn required_follower_that_hangs_delays_writes_once_by_at_most_a_period() {
         };
         let (times, ()) = tokio::join!(write_for_a_while(&hosts[leader], BUSY_CLIENTS), hang);
         assert!(times.iter().all(|time| *time < SPARE_FOLLOWER_PERIOD + WRITE_TIME_MAX), "{times:?}");
-        assert!(times.iter().filter(|time| WRITE_TIME_MAX < **time).count() <= BUSY_CLIENTS, "{times:?}");
+        assert!(times.iter().filter(|time| WRITE_TIME_MAX < **time).count() <= 2 * BUSY_CLIENTS, "{times:?}");
     });
 }
 

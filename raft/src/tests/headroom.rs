@@ -1,6 +1,6 @@
 //! A node near its memory limit, while a shard has two versions of its data.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 
 use super::*;
 use crate::replica::Shard;
@@ -11,10 +11,19 @@ const NEARLY_FULL_BYTES: u64 = (15 << 20) - (64 << 10);
 
 thread_local! {
     static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+    /// Fails once the memory is measured, which stops an installation halfway.
+    static FAILING_STORE: Cell<Option<UnreadableShardSetting>> = const { Cell::new(None) };
+}
+
+fn measure_memory() -> u64 {
+    if let Some(store) = FAILING_STORE.take() {
+        *store.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
+    }
+    RESIDENT_BYTES.get()
 }
 
 async fn start_limited_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
-    let memory = Some(ProcessMemory { limit_bytes: LIMIT_BYTES, resident_bytes: || RESIDENT_BYTES.get() });
+    let memory = Some(ProcessMemory { limit_bytes: LIMIT_BYTES, resident_bytes: measure_memory });
     let mut hosts = Vec::new();
     for host in 0..3 {
         hosts.push(start_fresh_host(fabric, host, SimHostOptions { memory, ..SimHostOptions::default() }).await);
@@ -57,35 +66,32 @@ fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
 }
 
 #[test]
-fn follower_frees_its_state_before_it_installs_a_snapshot_that_would_not_fit() {
-    with_hosts(0, |_, fabric| async move {
-        let hosts = start_limited_hosts(&fabric).await;
-        let (leader, follower) = bootstrap_one_shard(&hosts).await;
-        sleep(Duration::from_secs(3)).await;
-        time_of_ten_writes(&hosts[leader], &hosts[follower]).await;
-        (0..3).filter(|it| *it != follower).for_each(|it| fabric.partition(&format!("m{it}"), &format!("m{follower}")));
-        for number in 10..13 {
-            hosts[leader].put(number).await.expect("two are a majority");
-            hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
-        }
-        sleep(2 * limits::PEER_SILENCE_MAX).await;
-        RESIDENT_BYTES.set(LIMIT_BYTES);
-        fabric.heal_all();
-        let (outdated, seen) = (replica(&hosts[follower]), RefCell::new(Vec::new()));
-        let installed = timeout(PATIENCE, async {
-            while outdated.read_applied_state().state.key_count() < 13 {
-                seen.borrow_mut().push(outdated.read_applied_state().state.key_count());
-                if seen.borrow().last() == Some(&0) {
-                    let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
-                    let key = Key::try_from(Bytes::from("key 1")).unwrap();
-                    let read = hosts[follower].node.get(key, stale, Instant::now() + PATIENCE).await;
-                    assert!(read.expect("it waits").body.is_some(), "no read sees it empty");
-                }
-                sleep(Duration::from_millis(1)).await;
+fn follower_frees_its_state_only_for_a_snapshot_that_would_not_fit_and_serves_no_read_from_it() {
+    for (resident_bytes, keys_left) in [(0, 10), (LIMIT_BYTES, 0)] {
+        with_hosts(0, |_, fabric| async move {
+            let hosts = start_limited_hosts(&fabric).await;
+            let (leader, follower) = bootstrap_one_shard(&hosts).await;
+            sleep(Duration::from_secs(3)).await;
+            time_of_ten_writes(&hosts[leader], &hosts[follower]).await;
+            for other in (0..3).filter(|it| *it != follower) {
+                fabric.partition(&format!("m{other}"), &format!("m{follower}"));
             }
+            for number in 10..13 {
+                hosts[leader].put(number).await.expect("two are a majority");
+                hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+            }
+            sleep(2 * limits::PEER_SILENCE_MAX).await;
+            RESIDENT_BYTES.set(resident_bytes);
+            FAILING_STORE.set(Some(Arc::clone(&hosts[follower].unreadable)));
+            let outdated = replica(&hosts[follower]);
+            fabric.heal_all();
+            sleep(Duration::from_secs(3)).await;
+            assert!(FAILING_STORE.take().is_none(), "no snapshot arrived");
+            assert_eq!(outdated.read_applied_state().state.key_count(), keys_left);
+            let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+            let key = Key::try_from(Bytes::from("key 1")).unwrap();
+            let read = hosts[follower].node.get(key, stale, Instant::now() + PATIENCE).await;
+            assert!(!read.is_ok_and(|it| it.body.is_none()));
         });
-        installed.await.expect("it gets the snapshot");
-        seen.borrow_mut().dedup();
-        assert_eq!(*seen.borrow(), [10, 0]);
-    });
+    }
 }

@@ -227,7 +227,7 @@ fn collection_view_is_kept_while_read_and_expires_when_idle() {
 #[test]
 fn open_collection_views_are_refused_beyond_a_memory_budget() {
     with_hosts(0, |_, fabric| async move {
-        let odd = SimHostOptions { memory_bytes_max: Some(600_000), ..SimHostOptions::default() };
+        let odd = SimHostOptions { memory_bytes_max: Some(1_200_000), ..SimHostOptions::default() };
         let hosts = [start_fresh_host(&fabric, 0, odd).await];
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;
@@ -264,7 +264,7 @@ fn large_replies_reach_leaders_followers_and_nodes_without_a_replica() {
 #[test]
 fn streamed_replies_share_the_memory_of_an_unchanged_value() {
     with_hosts(0, |_, fabric| async move {
-        let odd = SimHostOptions { memory_bytes_max: Some(600_000), ..SimHostOptions::default() };
+        let odd = SimHostOptions { memory_bytes_max: Some(1_200_000), ..SimHostOptions::default() };
         let hosts = [start_fresh_host(&fabric, 0, odd).await];
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;

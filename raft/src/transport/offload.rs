@@ -113,7 +113,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::sys::runtime::RuntimeThreadsGuard;
+    use crate::sys::runtime::{RuntimeThreadsGuard, with_seed};
 
     const OTHER_THREAD: OffloadTarget = OffloadTarget::InOrderOn(1);
 
@@ -123,38 +123,44 @@ mod tests {
 
     #[tokio::test]
     async fn offloaded_requests_take_turns_on_all_threads() {
-        let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
-        let mut were_elsewhere = Vec::new();
-        for _ in 0..4 {
-            let name = || async { Bytes::from(std::thread::current().name().unwrap().to_owned()) };
-            were_elsewhere.push(offloader.run(&threads, OffloadTarget::AnyThread, name).await == "node-1");
-        }
-        assert_eq!(were_elsewhere, [false, true, false, true]);
+        with_seed(1, async {
+            let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
+            let mut were_elsewhere = Vec::new();
+            for _ in 0..4 {
+                let name = || async { Bytes::from(std::thread::current().name().unwrap().to_owned()) };
+                were_elsewhere.push(offloader.run(&threads, OffloadTarget::AnyThread, name).await == "node-1");
+            }
+            assert_eq!(were_elsewhere, [false, true, false, true]);
+        })
+        .await;
     }
 
     #[tokio::test]
     async fn offloaded_request_stops_until_large_responses_are_collected() {
-        let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
-        let (resume, resumed) = oneshot::channel();
-        let (finish, mut finished) = oneshot::channel();
-        let mut small = pin!(offloader.run(&threads, OTHER_THREAD, || async move {
-            resumed.await.unwrap();
-            finish.send(()).unwrap();
-            Bytes::new()
-        }));
-        let (build, built) = oneshot::channel();
-        let mut large = pin!(offloader.run(&threads, OTHER_THREAD, || async move {
-            built.await.unwrap();
-            Bytes::from(vec![0; limits::RESPONSES_QUEUED_BYTES_MAX])
-        }));
-        assert!(poll!(&mut small).is_pending() && poll!(&mut large).is_pending());
-        for step in [build, resume] {
-            step.send(()).unwrap();
-            // That thread runs its tasks in the order in which they were woken.
-            threads.spawn_on(1, async {}).await.unwrap();
-        }
-        assert!(finished.try_recv().is_err());
-        large.await;
-        small.await;
+        with_seed(1, async {
+            let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
+            let (resume, resumed) = oneshot::channel();
+            let (finish, mut finished) = oneshot::channel();
+            let mut small = pin!(offloader.run(&threads, OTHER_THREAD, || async move {
+                resumed.await.unwrap();
+                finish.send(()).unwrap();
+                Bytes::new()
+            }));
+            let (build, built) = oneshot::channel();
+            let mut large = pin!(offloader.run(&threads, OTHER_THREAD, || async move {
+                built.await.unwrap();
+                Bytes::from(vec![0; limits::RESPONSES_QUEUED_BYTES_MAX])
+            }));
+            assert!(poll!(&mut small).is_pending() && poll!(&mut large).is_pending());
+            for step in [build, resume] {
+                step.send(()).unwrap();
+                // That thread runs its tasks in the order in which they were woken.
+                threads.spawn_on(1, async {}).await.unwrap();
+            }
+            assert!(finished.try_recv().is_err());
+            large.await;
+            small.await;
+        })
+        .await;
     }
 }

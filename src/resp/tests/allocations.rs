@@ -39,6 +39,8 @@ async fn allocations_per_command(port: &Arc<RedisPortState>, words: &[&str], rep
 fn get_allocates_at_most_five_times_and_a_pipelined_set_fifteen() {
     with_nodes(3, 1, async |nodes| {
         let (port, value) = (&nodes.ports[nodes.leader(0)], "v".repeat(256));
+        // An unoptimised build would fill it.
+        assert_eq!(RespTestClient::connect(port).run_inline("CONFIG SET slowlog-log-slower-than -1").await, "+OK");
         let set = allocations_per_command(port, &["SET", "KEY", &value], "+OK\r\n", 16).await;
         let found = format!("$256\r\n{value}\r\n");
         let pipelined_get = allocations_per_command(port, &["GET", "KEY"], &found, 16).await;

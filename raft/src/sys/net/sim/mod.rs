@@ -56,6 +56,11 @@ struct SimNetworkState {
     next_port: u16,
 }
 
+/// Looks up a link without allocating its key, for tests that count allocations.
+fn find_link<'m, V>(links: impl IntoIterator<Item = (&'m (String, String), V)>, from: &str, to: &str) -> Option<V> {
+    links.into_iter().find(|(link, _)| link.0 == from && link.1 == to).map(|(_, value)| value)
+}
+
 /// A link that sends one segment after the other.
 struct SimLinkBandwidth {
     bytes_per_second: u32,
@@ -190,7 +195,7 @@ impl SimNetwork {
     fn random_latency(&self, from: &str, to: &str) -> Duration {
         let mut state = self.lock_state();
         let (min, max) = (state.latency_min, state.latency_max);
-        let delay = state.delays.get(&(from.into(), to.into())).copied().unwrap_or_default();
+        let delay = find_link(&state.delays, from, to).copied().unwrap_or_default();
         state.random.random_range(min..=max) + delay
     }
 
@@ -198,7 +203,7 @@ impl SimNetwork {
     fn departure_time(&self, from: &str, to: &str, bytes: usize) -> Instant {
         let now = Instant::now();
         let mut state = self.lock_state();
-        let Some(link) = state.bandwidth_limits.get_mut(&(from.into(), to.into())) else { return now };
+        let Some(link) = find_link(&mut state.bandwidth_limits, from, to) else { return now };
         let takes = Duration::from_secs_f64(bytes as f64 / f64::from(link.bytes_per_second));
         link.free_at = link.free_at.max(now) + takes;
         link.free_at
@@ -209,7 +214,7 @@ impl SimNetwork {
     }
 
     fn cut_since(&self, from: &str, to: &str) -> Option<Instant> {
-        self.lock_state().cuts.get(&(from.into(), to.into())).copied()
+        find_link(&self.lock_state().cuts, from, to).copied()
     }
 
     fn is_cut(&self, one: &str, other: &str) -> bool {
