@@ -12,7 +12,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
@@ -35,6 +35,12 @@ pub(crate) fn allocation_count() -> u64 {
 fn count_allocation() {
     #[cfg(test)]
     ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+}
+
+/// Returns freed pages to the system now. Otherwise mimalloc keeps them for a second, to use them again.
+pub(crate) fn release_freed_pages() {
+    // SAFETY: it may be called at any time, from any thread.
+    unsafe { mi_collect(true) }
 }
 
 /// Returns whether a block of this size has the alignment without asking for it.

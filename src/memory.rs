@@ -9,12 +9,15 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use procfs::process::Process;
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::pubsub::PubSubMemoryBudget;
 use tokio::sync::Semaphore;
+
+use crate::allocator;
 
 /// The program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;
@@ -41,6 +44,9 @@ const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
 /// Of what remains, 1/N is kept for the allocator's waste and what snapshots retain. Writes slow down if that runs out.
 const SLACK_DIVISOR: u64 = 5;
+/// Within the last 1/N of the limit, freed pages are released this often.
+const RELEASE_DIVISOR: u64 = 4;
+const RELEASE_INTERVAL: Duration = Duration::from_millis(50);
 /// Data gets at least 1/N of the limit, even if that does not fit.
 const DATA_MIN_DIVISOR: u64 = 8;
 
@@ -153,6 +159,19 @@ pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Opt
 pub(crate) fn resident_bytes() -> u64 {
     let pages = Process::myself().and_then(|process| process.statm());
     pages.map_or(0, |pages| pages.resident * procfs::page_size())
+}
+
+/// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.
+pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
+    loop {
+        tokio::time::sleep(RELEASE_INTERVAL).await;
+        if limit_bytes - limit_bytes / RELEASE_DIVISOR < resident_bytes()
+            && tokio::task::spawn_blocking(allocator::release_freed_pages).await.is_err()
+        {
+            // The runtime is shutting down.
+            return;
+        }
+    }
 }
 
 /// Limits from here on mean unlimited: cgroup v1 has no other way to say so.

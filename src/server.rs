@@ -67,6 +67,9 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     let seed = getrandom::u64().context("cannot get random bytes from the OS")?;
     let (threads, others) = RuntimeHandlePool::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
         .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
+    if let Some(limit_bytes) = config.memory_limit_bytes {
+        runtime.spawn(memory::release_freed_pages_near_limit(limit_bytes));
+    }
     let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads)));
     drop(others);
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
