@@ -137,7 +137,8 @@ fn client_budget_bytes(limit_bytes: u64) -> u64 {
 fn available_data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
     let clients_bytes = client_budget_bytes(limit_bytes / 2).max(CLIENTS_BYTES_MIN);
     let rest_bytes = limit_bytes.saturating_sub(BASE_BYTES + clients_bytes).saturating_sub(log_bytes);
-    rest_bytes - rest_bytes / SLACK_DIVISOR
+    // At the smallest limits, the least share of the data takes the slack.
+    (rest_bytes - rest_bytes / SLACK_DIVISOR).max(rest_bytes.min(limit_bytes / DATA_MIN_DIVISOR))
 }
 
 pub(crate) fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
@@ -216,6 +217,17 @@ mod tests {
         assert_eq!(explain_overcommit(limit, &with(default_memory_max(limit, log))), None);
         let warning = explain_overcommit(limit, &with(900 << 20)).expect("too much");
         assert!(warning.contains("1024MiB has room for 537MiB of data, but memory_max is 900MiB"));
+    }
+
+    #[test]
+    fn default_settings_fit_every_memory_limit() {
+        for (limit_mib, log_mib, data_mib) in [(256, 32, 32), (512, 64, 204), (1024, 128, 537), (16_384, 192, 12_057)] {
+            let (limit, log) = (limit_mib << 20, log_mib << 20);
+            let data = default_memory_max(limit, log);
+            let settings =
+                NodeTuning { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeTuning::default() };
+            assert_eq!((data >> 20, explain_overcommit(limit, &settings)), (data_mib, None));
+        }
     }
 
     #[test]

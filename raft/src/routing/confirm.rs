@@ -96,15 +96,15 @@ struct ReadConfirmRound {
     /// Groups that openraft must confirm.
     needs_fallback: Vec<ReadBatch>,
     /// Requests not sent yet.
-    unsent: Vec<(NodeId, Questions)>,
-    unanswered: Vec<(Questions, PendingPeerResponse)>,
+    unsent: Vec<(NodeId, VoteConfirmRequests)>,
+    unanswered: Vec<(VoteConfirmRequests, PendingPeerResponse)>,
     /// The peer that confirmed last.
     confirmed_by: Option<NodeId>,
     deadline: Instant,
 }
 
 /// What one peer is asked.
-type Questions = SmallVec<[VoteConfirmRequest; 2]>;
+type VoteConfirmRequests = SmallVec<[VoteConfirmRequest; 2]>;
 
 impl ReadConfirmRound {
     fn new(router: &RequestRouter, taken: Vec<ReadBatch>) -> Self {
@@ -178,7 +178,7 @@ impl ReadConfirmRound {
         }
     }
 
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<(Questions, Result<Bytes, PeerResponseError>)> {
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<(VoteConfirmRequests, Result<Bytes, PeerResponseError>)> {
         for at in 0..self.unanswered.len() {
             if let Poll::Ready(response) = self.unanswered[at].1.poll_unpin(cx) {
                 return Poll::Ready((self.unanswered.remove(at).0, response));

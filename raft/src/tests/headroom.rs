@@ -1,4 +1,4 @@
-//! A node near its memory limit, while a shard has two versions of its data.
+//! A node that is short of memory: for its log, or while a shard has two versions of its data.
 
 use std::cell::Cell;
 
@@ -44,6 +44,27 @@ async fn time_of_ten_writes(leader: &SimHost, reader: &SimHost) -> Duration {
     let written = replica(leader).read_applied_state().position;
     replica(reader).watch_progress().wait_for(|it| written <= it.position).await.expect("it runs");
     began.elapsed()
+}
+
+#[test]
+fn write_waits_at_a_full_log_and_is_refused_only_near_its_deadline() {
+    with_hosts(3, |hosts, _| async move {
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let wal = hosts[leader].node.inner.ctx.directory.wal();
+        for host in [&hosts[leader], &hosts[follower]] {
+            let fill = |bytes| std::iter::from_fn(move || wal.reserve_for_proposal(bytes).ok());
+            let (taken, began): (Vec<_>, _) = ([1 << 16, 512].into_iter().flat_map(fill).collect(), Instant::now());
+            let refused = host.put(0).await.unwrap_err();
+            assert!(matches!(refused, RequestError::NotApplied(RequestRefusal::LogFull { .. })), "{refused}");
+            assert!(PATIENCE / 2 < began.elapsed());
+            let release = async {
+                sleep(Duration::from_secs(1)).await;
+                drop(taken);
+            };
+            tokio::join!(host.put(0), release).0.expect("it has waited");
+        }
+    });
 }
 
 #[test]

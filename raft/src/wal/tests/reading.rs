@@ -52,6 +52,22 @@ fn recent_entries_come_from_memory_and_older_ones_from_disk() {
 }
 
 #[test]
+fn wal_caches_few_entries_once_they_are_old() {
+    run_with_paused_time(33, async {
+        let config = WalConfig { segment_bytes: 16 << 20, memory_bytes_max: 64 << 20, ..SMALL };
+        let node = start_wal(&SimDisk::new(33), 1, config).expect("it opens");
+        let entries: Vec<_> = (0..9).map(|index| sized_entry(1, index, 500_000)).collect();
+        append_each(&node.group_log(1), &entries[..8]).await;
+        assert!(limits::LOG_KEPT_BYTES_MIN + 1_000_000 < node.wal.stats().memory_bytes);
+        tokio::time::sleep(2 * limits::LOG_KEPT_TIME).await;
+        append_each(&node.group_log(1), &entries[8..]).await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        assert!(node.wal.stats().memory_bytes <= limits::LOG_KEPT_BYTES_MIN);
+        assert!(node.group_log(1).entries_in(0..9) == entries);
+    });
+}
+
+#[test]
 fn wal_segment_being_read_is_not_reused() {
     run_with_paused_time(32, async {
         let disk = SimDisk::new(32);
