@@ -1,4 +1,4 @@
-//! A node that is short of memory: for its log, or while a shard has two versions of its data.
+//! A node that is short of room: in its log, or in memory while a shard has two versions of its data.
 
 use std::cell::Cell;
 
@@ -64,6 +64,32 @@ fn write_waits_at_a_full_log_and_is_refused_only_near_its_deadline() {
             };
             tokio::join!(host.put(0), release).0.expect("it has waited");
         }
+    });
+}
+
+#[test]
+fn writes_slow_down_before_the_log_is_full() {
+    with_hosts(3, |hosts, _| async move {
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let queues = hosts.iter().map(|host| host.node.inner.replicas.snapshot_and_read_queues().0);
+        let no_snapshots = futures_util::future::join_all(queues.map(|it| it.acquire_for_log_pressure())).await;
+        let key = Key::try_from(Bytes::from("key")).unwrap();
+        let value = Value::try_from(Bytes::from(vec![7; 32 << 10])).unwrap();
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
+        let write_for = async |time| {
+            let (end, mut slowest) = (Instant::now() + time, Duration::ZERO);
+            while let Some(began) = Some(Instant::now()).filter(|now| *now < end) {
+                hosts[leader].node.write(put.clone(), began + PATIENCE).await.expect("it is slowed, not refused");
+                slowest = slowest.max(began.elapsed());
+            }
+            slowest.as_millis()
+        };
+        let slowest_ms = write_for(Duration::from_secs(15)).await;
+        assert!((100..600).contains(&slowest_ms), "{slowest_ms} ms");
+        drop(no_snapshots);
+        write_for(Duration::from_secs(2)).await;
+        assert!(write_for(Duration::from_millis(200)).await < 50);
     });
 }
 

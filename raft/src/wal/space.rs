@@ -19,17 +19,28 @@
 //!
 //! Log beyond `SEGMENTS_MIN` segments must leave the disk room for snapshots, and `segments_max` bounds it in
 //! any case.
+//!
+//! # Slowing down
+//!
+//! Clients can write faster than snapshots free the log. At its bound, all of them would then wait for seconds, and some
+//! time out. So in the last quarter, leaders pause between entries, such that what is left would last for
+//! [`FILL_TIME`].
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, WalSequence};
+use tokio::time::Instant;
 
 use super::WalConfig;
 use super::index::WalIndex;
+
+const FILL_TIME: Duration = Duration::from_secs(8);
+/// So that writes that queue behind a few entries do not time out.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Why the log takes no more entries. None was appended: not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +73,12 @@ impl WalReservation {
     /// Reserves space for another proposal in the same log.
     pub(crate) fn reserve_another(&self, bytes: u64) -> Result<Self, WalFullError> {
         self.gauges.reserve(AppendOrigin::Proposal, bytes)
+    }
+
+    /// Returns how long its leader must pause before the next entry, if the log is nearly full.
+    pub(crate) fn write_pause(&self) -> Option<Duration> {
+        let is_low = self.gauges.is_low_on_space.load(Ordering::Relaxed);
+        is_low.then(|| self.gauges.lock_paused_until().checked_duration_since(Instant::now()))?
     }
 }
 
@@ -129,6 +146,7 @@ pub(super) struct WalSharedCounters {
     pub(super) disk_total_bytes: AtomicU64,
     pub(super) log_room_bytes: AtomicU64,
     pub(super) is_low_on_space: AtomicBool,
+    paused_until: Mutex<Instant>,
     pub(super) sync_seconds: Histogram,
     reserved_bytes: AtomicU64,
     synced: AtomicU64,
@@ -157,6 +175,7 @@ impl WalSharedCounters {
             disk_total_bytes: 0.into(),
             log_room_bytes: 0.into(),
             is_low_on_space: false.into(),
+            paused_until: Instant::now().into(),
             // From 0.05 ms, doubling, to 1.6 s.
             sync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
             reserved_bytes: 0.into(),
@@ -195,6 +214,19 @@ impl WalSharedCounters {
     /// Notes that a record was taken from the queue and is accounted for elsewhere.
     pub(super) fn subtract_queued_bytes(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Extends the leaders' pause for a batch that was written, if the log is nearly full.
+    pub(super) fn throttle_after(&self, written_bytes: usize) {
+        if self.is_low_on_space.load(Ordering::Relaxed) {
+            let share = written_bytes as f64 / self.log_room_bytes.load(Ordering::Relaxed).max(1) as f64;
+            let (mut until, now) = (self.lock_paused_until(), Instant::now());
+            *until = (now.max(*until) + FILL_TIME.mul_f64(share)).min(now + PAUSE_MAX);
+        }
+    }
+
+    fn lock_paused_until(&self) -> MutexGuard<'_, Instant> {
+        self.paused_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn stats(&self) -> WalStats {

@@ -287,6 +287,7 @@ impl WalWriter {
     /// would trigger a sync.
     fn sync_and_notify(&mut self) -> io::Result<bool> {
         let mut has_synced = false;
+        self.tail.gauges.throttle_after(self.written_bytes);
         if Mutant::AckBeforeFsync.is_enabled() {
             self.callbacks.drain(..).for_each(|done| done());
             if 32 <= self.tail.sequence.0 - self.tail.synced.0 {

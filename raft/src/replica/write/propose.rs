@@ -481,6 +481,7 @@ impl ProposeLoop {
         }
         // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
         drop(finished.await);
+        let pause = pause.max(rooms.first().and_then(WalReservation::write_pause));
         drop(rooms);
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
