@@ -19,6 +19,10 @@ use super::segment::{LiveWalSegment, SegmentFilePool};
 use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters, snapshot_demand};
 use crate::mutant::Mutant;
 
+/// How much of the log stays in the page cache. It is rarely read back, and writing to pages that were just freed costs
+/// far less than to cold ones, above all in a virtual machine.
+const CACHED_BYTES_MAX: u64 = 2 << 20;
+
 #[derive(Debug)]
 pub(super) struct WalSegmentAppender {
     pub(super) id: DirectoryId,
@@ -170,9 +174,13 @@ impl WalSegmentAppender {
             return Ok(());
         }
         let bytes = self.buffer.sealed_bytes();
+        let end = self.offset + bytes.len() as u64;
+        if self.offset / CACHED_BYTES_MAX < end / CACHED_BYTES_MAX {
+            self.live.file.file.release_cache();
+        }
         self.live.file.file.write_at(bytes, self.offset)?;
         self.has_unwritten_batch = false;
-        self.offset += bytes.len() as u64;
+        self.offset = end;
         self.sequence = WalSequence(self.sequence.0 + 1);
         self.gauges.batches.fetch_add(1, Ordering::Relaxed);
         self.gauges.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);

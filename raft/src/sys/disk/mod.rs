@@ -72,6 +72,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     fn len_bytes(&self) -> io::Result<u64>;
     /// Preallocates the file up to this many bytes. Their contents are unspecified.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
+    /// Advises that the synced bytes need not stay in the page cache.
+    fn release_cache(&self) {}
 }
 
 /// Returns whether a call failed for lack of space or inodes, by a quota, or because the file system is read-only. It

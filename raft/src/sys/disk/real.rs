@@ -183,10 +183,14 @@ impl DiskFile for RealFile {
     fn sync_all(&self) -> io::Result<()> {
         mutant_ignore_fsync_error(self.0.sync_all(), || self.0.sync_all())?;
         // The caller has a complete file that is not read again soon. A large write is cached in pages of up to 2 MiB,
-        // and changing a few bytes in one, as in a log segment, would make the kernel scan all of it. This is only
-        // advice.
-        rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed).unwrap_or_default();
+        // and changing a few bytes in one, as in a log segment, would make the kernel scan all of it.
+        self.release_cache();
         Ok(())
+    }
+
+    fn release_cache(&self) {
+        // It is only advice.
+        rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed).unwrap_or_default();
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
