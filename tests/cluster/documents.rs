@@ -147,7 +147,7 @@ fn with_binary_alias(command: &str) -> String {
 
 /// Returns a command that names the program alone, and not where a build puts it.
 fn strip_binary_path(command: &str) -> String {
-    let builds = ["target/dist/", "target/release/", "target/debug/"];
+    let builds = ["target/release/", "target/debug/"];
     builds.iter().fold(command.to_owned(), |command, build| command.replace(build, ""))
 }
 
