@@ -5,7 +5,6 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::args::parse_integer;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
@@ -99,10 +98,10 @@ impl SlowCommands {
         let SlowlogSettings { slowlog_threshold_us, latency_threshold_ms, .. } = self.settings;
         if self.is_slow(took) {
             // These only waited, and one pipeline of them would fill the log. A threshold of 0 asks for all.
-            let is_quick = |call: &RedisCall| {
-                CommandSpec::by_number(call.operation).is_some_and(|it| matches!(it.name, "GET" | "SET"))
+            let is_run = |a: &RedisCall, b: &RedisCall| {
+                a.operation == b.operation && a.is_constant_time() && b.is_constant_time() && 0 < slowlog_threshold_us
             };
-            let runs = calls.chunk_by(|a, b| a.operation == b.operation && is_quick(a) && 0 < slowlog_threshold_us);
+            let runs = calls.chunk_by(is_run);
             for call in runs.take(SLOWLOG_LEN_DEFAULT).map(|run| &run[0]) {
                 self.record_slowlog(slowlog_args(call.name(), &call.args, crosses_shards(call)), client, at_ms, took);
             }
@@ -252,6 +251,8 @@ fn is_known_latency_event(name: &Bytes) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use steadfast_state::commands::CommandSpec;
+
     use super::super::clients::RedisClientRegistry;
     use super::*;
 
@@ -293,15 +294,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slowlog_collapses_runs_of_gets_and_sets_in_a_pipeline() {
+    async fn slowlog_collapses_runs_of_a_constant_time_command_in_a_pipeline() {
         let (mut stats, client) = (SlowCommands::default(), test_client());
-        let calls = ["GET", "GET", "SUNION", "SUNION", "GET"].map(test_call);
+        let calls = ["GET", "GET", "SUNION", "SUNION", "HSET", "HSET"].map(test_call);
         stats.record_latency(&calls, &client, (0, Duration::from_secs(1)), |_| false);
         let names: Vec<_> = stats.slow.iter().map(|slow| slow.args[0].clone()).collect();
-        assert_eq!(names, ["GET", "SUNION", "SUNION", "GET"]);
+        assert_eq!(names, ["HSET", "SUNION", "SUNION", "GET"]);
         assert_eq!(stats.settings_mut().set(b"slowlog-log-slower-than", b"0"), Some(()));
         stats.record_latency(&calls, &client, (0, Duration::ZERO), |_| false);
-        assert_eq!(stats.slow.len(), 4 + 5);
+        assert_eq!(stats.slow.len(), 4 + 6);
     }
 
     #[tokio::test]

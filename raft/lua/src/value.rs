@@ -16,7 +16,7 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> ml
     let text = |text: &str| Ok(Value::String(lua.create_string(text)?));
     let of = |output: &RedisReply| reply_to_lua(lua, output, is_resp3);
     let list = |items: &mut dyn Iterator<Item = &RedisReply>| {
-        let table = lua.create_table()?;
+        let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
         for (place, item) in items.enumerate() {
             table.raw_seti(place + 1, of(item)?)?;
         }

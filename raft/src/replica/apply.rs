@@ -77,7 +77,8 @@ impl StateMachineAdapter {
             if Mutant::SnapshotMissesLast.is_enabled() {
                 self.snapshots.mutant_save_previous_state(content.state.clone());
             }
-            let entry_steps = committed.command_batch().map_or(1, |entry| content.state.estimate_steps(entry));
+            let entry = committed.command_batch().inspect(|entry| content.state.prefetch(entry));
+            let entry_steps = entry.map_or(1, |entry| content.state.estimate_steps(entry));
             if limits::QUICK_STEPS_MAX < entry_steps {
                 interruption = Some(Interruption::SlowEntry(Box::new((committed, responder))));
                 break;

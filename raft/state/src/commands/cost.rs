@@ -23,6 +23,8 @@ const STRING_BYTES_PER_STEP: u64 = 4 << 10;
 const STRING_STEPS_MAX: u64 = limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_STEP;
 /// Steps for decoding and merging a HyperLogLog.
 const SKETCH_STEPS: u64 = 32;
+/// Most arguments of a call that counts as constant in time.
+const FEW_ARGS_MAX: usize = 16;
 /// Steps for the largest table of `LCS`.
 const LCS_STEPS: u64 = 1 << 14;
 
@@ -177,6 +179,11 @@ impl RedisCall {
             ReplySizeClass::Short | ReplySizeClass::ValueWithGet => 0,
             ReplySizeClass::Value | ReplySizeClass::Any => limits::REPLY_BYTES_MAX,
         }
+    }
+
+    /// Whether it takes a few steps, whatever its keys hold.
+    pub fn is_constant_time(&self) -> bool {
+        matches!(self.cost().work, CommandWorkFormula::Fixed(0)) && self.args.len() <= FEW_ARGS_MAX
     }
 
     /// Whether it is a read that may visit far more items than it returns. Readers run it in the background; in the log

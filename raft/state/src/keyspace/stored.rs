@@ -11,6 +11,7 @@ use crate::values::bloom::Bloom;
 use crate::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
 use crate::values::hash::Hash;
 use crate::values::list::List;
+use crate::values::sequence::prefetch_bytes;
 use crate::values::set::Set;
 use crate::values::stream::Stream;
 use crate::values::zset::SortedSet;
@@ -153,6 +154,20 @@ impl StoredKeyValue {
         match self {
             Self::String(plain) => plain.sort_key(),
             Self::Collection(collected) => &collected.sort_key,
+        }
+    }
+
+    /// Brings what a command reads first into the processor's cache.
+    pub(super) fn prefetch(&self) {
+        match self {
+            Self::String(plain) => prefetch_bytes(&plain.0),
+            Self::Collection(collected) => {
+                prefetch_bytes(&collected.sort_key);
+                collected.collection.entries().prefetch();
+                if let Collection::SortedSet(set) = &collected.collection {
+                    set.by_name().entries().prefetch();
+                }
+            }
         }
     }
 

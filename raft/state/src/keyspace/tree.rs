@@ -168,7 +168,9 @@ impl<O: TreeOrder> KeyTree<O> {
                 let wanted = short_hash(place);
                 leaf.items.get(leaf.hashes.iter().position(|hash| *hash == wanted)?)
             });
-            black_box(items.collect::<SmallVec<[_; PREFETCH_WIDTH]>>().iter().map(|item| item.revision()).max());
+            let items: SmallVec<[_; PREFETCH_WIDTH]> = items.collect();
+            black_box(items.iter().map(|item| item.revision()).max());
+            items.iter().for_each(|item| item.prefetch());
         }
     }
 

@@ -81,6 +81,7 @@ impl ShardStateMachine {
         entry: TimestampedLogCommands,
         run: &mut ScriptRunnerFn<'_>,
     ) -> EntryWithScriptsResolved {
+        self.prefetch(&entry);
         let TimestampedLogCommands { stamp, expired_max, eviction, commands } = entry;
         let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time_and_expire_keys(stamp, expired_max, &mut changes);

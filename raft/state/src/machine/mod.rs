@@ -112,12 +112,17 @@ impl ShardStateMachine {
         1 < Arc::strong_count(&self.slots)
     }
 
+    /// Brings the keys of an entry into the processor's cache.
+    pub fn prefetch(&self, entry: &TimestampedLogCommands) {
+        let commands = entry.commands.iter().filter_map(LogCommand::as_write_request).flat_map(|it| &it.commands);
+        self.keyspace.prefetch(commands.filter_map(KeyCommand::first_sort_key));
+    }
+
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
     pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
-        let requests = || entry.commands.iter().filter_map(LogCommand::as_write_request);
-        let mut changes = AppliedKeyChanges::with_capacity(requests().map(|it| it.commands.len()).sum());
+        let requests = entry.commands.iter().filter_map(LogCommand::as_write_request);
+        let mut changes = AppliedKeyChanges::with_capacity(requests.map(|it| it.commands.len()).sum());
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
-        self.keyspace.prefetch(requests().flat_map(|it| &it.commands).filter_map(KeyCommand::first_sort_key));
         self.uploads.remove_expired(self.now());
         let (before, was_locked) = (self.revision(), self.prepared_part().is_some());
         let commands = entry.commands.iter();

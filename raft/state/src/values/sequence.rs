@@ -11,8 +11,8 @@
 //!
 //! It is a persistent B+tree like that of keys ([`crate::keyspace::tree`]), but separate, because its entries are small
 //! and belong to one key. A ten-byte item takes 14 bytes here, against some 50 as its own allocation, and adjacent
-//! items are read together. Leaves are immutable: a change copies two KiB into a new leaf, and a clone (a snapshot in
-//! progress, a reply) may keep the old one.
+//! items are read together. A change copies two KiB into a new leaf, and a clone (a snapshot in progress, a reply) may
+//! keep the old one. Only an entry that keeps its length, in a leaf that nobody shares, is overwritten.
 //!
 //! # Invariants
 //!
@@ -24,6 +24,7 @@
 //!    it. The first child takes whatever lies below the second, so its `from` means nothing.
 //! 5. A node that shrinks to a quarter of that is merged with a neighbour whenever the two fit into a half.
 
+use std::hint::black_box;
 use std::ops::Range;
 use std::sync::Arc;
 use std::{fmt, slice};
@@ -37,6 +38,9 @@ pub(crate) const FANOUT: usize = 64;
 const OFFSET_BYTES: usize = 4;
 /// Longest piece of a leaf that is copied for a reply. A longer one is shared: it pins the leaf.
 const COPIED_BYTES_MAX: usize = 1 << 10;
+
+const CACHE_LINE_BYTES: usize = 64;
+const PREFETCHED_LINES_MAX: usize = 8;
 
 /// Entries read at once when iterating backwards.
 const REVERSE_BATCH_LEN: usize = 128;
@@ -172,7 +176,7 @@ impl ItemSequence {
 
     /// Inserts an entry before this index, or at the end.
     pub(crate) fn insert(&mut self, at: usize, entry: &[u8]) {
-        self.insert_or_replace(ItemSequenceLocator::Index(at), None, entry);
+        self.insert_or_replace(ItemSequenceLocator::Index(at), false, entry);
     }
 
     pub fn push(&mut self, entry: &[u8]) {
@@ -180,33 +184,38 @@ impl ItemSequence {
     }
 
     pub(crate) fn replace(&mut self, at: usize, entry: &[u8]) {
-        let before = self.get(at).map(SequenceItemRef::len);
-        self.insert_or_replace(ItemSequenceLocator::Index(at), before, entry);
+        self.insert_or_replace(ItemSequenceLocator::Index(at), true, entry);
     }
 
     pub(crate) fn insert_sorted(&mut self, entry: &[u8]) {
-        self.insert_or_replace(ItemSequenceLocator::Prefix(entry), None, entry);
+        self.insert_or_replace(ItemSequenceLocator::Prefix(entry), false, entry);
     }
 
     /// Inserts an entry into a sorted sequence, replacing the one with the same first `place` bytes, if any. Returns
     /// whether there was none. No such prefix may be a prefix of another.
     pub(crate) fn upsert_sorted(&mut self, entry: &[u8], place: usize) -> bool {
-        let place = &entry[..place];
-        let before = self.search(place).1.map(SequenceItemRef::len);
-        self.insert_or_replace(ItemSequenceLocator::Prefix(place), before, entry);
-        before.is_none()
+        self.insert_or_replace(ItemSequenceLocator::Prefix(&entry[..place]), true, entry)
     }
 
-    /// `before`: the length of the entry that it replaces.
-    fn insert_or_replace(&mut self, position: ItemSequenceLocator<'_>, before: Option<usize>, entry: &[u8]) {
-        let right = self.root.insert_or_replace(position, before, entry);
+    /// Returns whether it replaced no entry.
+    fn insert_or_replace(&mut self, position: ItemSequenceLocator<'_>, may_replace: bool, entry: &[u8]) -> bool {
+        let (replaced_len, right) = self.root.insert_or_replace(position, may_replace, entry);
         if !right.is_empty() {
             let left = SequenceChild::new(Arc::default(), std::mem::take(&mut self.root));
             self.root = SequenceNode::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
         }
-        self.len += usize::from(before.is_none());
-        self.bytes = self.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
+        self.len += usize::from(replaced_len.is_none());
+        self.bytes = self.bytes + entry.len() as u64 - replaced_len.unwrap_or(0) as u64;
         self.changed = true;
+        replaced_len.is_none()
+    }
+
+    /// Brings its root into the processor's cache.
+    pub(crate) fn prefetch(&self) {
+        match &self.root {
+            SequenceNode::Leaf(leaf) => prefetch_bytes(&leaf.0),
+            SequenceNode::Branch(children) => _ = black_box(children[0].len),
+        }
     }
 
     /// Removes `range`. The cost is what remains of the leaves at its ends, whatever lies between.
@@ -252,41 +261,34 @@ impl SequenceNode {
         }
     }
 
-    /// Inserts an entry, or replaces one that was `before` bytes long. Returns the nodes split off to the right.
+    /// Returns the length of the entry that it replaced, and the nodes split off to the right.
     fn insert_or_replace(
         &mut self,
         position: ItemSequenceLocator<'_>,
-        before: Option<usize>,
+        may_replace: bool,
         entry: &[u8],
-    ) -> Vec<SequenceChild> {
-        let replaces = before.is_some();
+    ) -> (Option<usize>, Vec<SequenceChild>) {
         let children = match self {
-            Self::Leaf(leaf) => {
-                let mut parts =
-                    leaf.insert_splitting_if_full(leaf.index_of(position), replaces, entry).into_iter().flatten();
-                *leaf = parts.next().expect("there is an entry at least");
-                let mut last = leaf.clone();
-                return parts.map(|part| SequenceChild::after_split(&mut last, part, position)).collect();
-            }
+            Self::Leaf(leaf) => return leaf.insert_or_replace(position, may_replace, entry),
             Self::Branch(children) => Arc::make_mut(children),
         };
         let (at, position) = find_child(children, position);
         let child = &mut children[at];
-        let right = child.node.insert_or_replace(position, before, entry);
+        let (replaced_len, right) = child.node.insert_or_replace(position, may_replace, entry);
         if right.is_empty() {
-            child.len += usize::from(!replaces);
-            child.bytes = child.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
-            return right;
+            child.len += usize::from(replaced_len.is_none());
+            child.bytes = child.bytes + entry.len() as u64 - replaced_len.unwrap_or(0) as u64;
+            return (replaced_len, right);
         }
         (child.len, child.bytes) = child.node.totals();
         // Where entries come in order the lower part stays full.
         let middle = if at + 1 == children.len() { FANOUT } else { FANOUT / 2 };
         children.splice(at + 1..at + 1, right);
         if children.len() <= FANOUT {
-            return Vec::new();
+            return (replaced_len, Vec::new());
         }
         let upper = children.split_off(middle);
-        vec![SequenceChild::new(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
+        (replaced_len, vec![SequenceChild::new(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))])
     }
 
     /// Removes some but not all entries, and returns their bytes.
@@ -431,6 +433,11 @@ fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>)
     }
 }
 
+/// Brings the start of `bytes` into the processor's cache. Beyond it, the processor reads ahead by itself.
+pub(crate) fn prefetch_bytes(bytes: &[u8]) {
+    black_box(bytes.iter().step_by(CACHE_LINE_BYTES).take(PREFETCHED_LINES_MAX).fold(0, |all, byte| all ^ byte));
+}
+
 /// Returns `a < b`. Entries mostly begin with a hash or a score, so the first bytes decide without a call of `memcmp`.
 fn bytes_less_than(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).take(8).find(|(a, b)| a != b);
@@ -501,6 +508,32 @@ impl SequenceLeaf {
             }
         }
         low
+    }
+
+    /// Returns the length of the entry that it replaced, and the leaves split off to the right.
+    fn insert_or_replace(
+        &mut self,
+        position: ItemSequenceLocator<'_>,
+        may_replace: bool,
+        entry: &[u8],
+    ) -> (Option<usize>, Vec<SequenceChild>) {
+        let at = self.index_of(position);
+        let is_target = |there: &Range<usize>| match position {
+            ItemSequenceLocator::Index(_) => true,
+            ItemSequenceLocator::Prefix(place) => self.0[there.clone()].starts_with(place),
+        };
+        let replaced = (may_replace && at < self.len()).then(|| self.byte_range(at..at + 1)).filter(is_target);
+        let replaced_len = replaced.as_ref().map(Range::len);
+        if let Some(replaced) = replaced.filter(|it| it.len() == entry.len())
+            && let Some(bytes) = Arc::get_mut(&mut self.0)
+        {
+            bytes[replaced].copy_from_slice(entry);
+            return (replaced_len, Vec::new());
+        }
+        let mut parts = self.insert_splitting_if_full(at, replaced_len.is_some(), entry).into_iter().flatten();
+        *self = parts.next().expect("there is an entry at least");
+        let mut last = self.clone();
+        (replaced_len, parts.map(|part| SequenceChild::after_split(&mut last, part, position)).collect())
     }
 
     /// Returns its entries with one inserted or replaced: as one leaf, or as several if they are too large.

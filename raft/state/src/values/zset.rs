@@ -68,17 +68,21 @@ impl SortedSet {
     /// Sets a member's score, which must not be NaN. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let before = self.score(member);
-        let new = encode_entry(score, member);
-        if let Some(before) = before {
-            let old = encode_entry(before, member);
-            if old == new {
-                return Some(before);
-            }
-            self.remove_from_score_index(&old);
-        }
-        self.scores.set(member, &new[..SCORE_BYTES]);
-        self.ranked.insert_sorted(&new);
+        self.replace_score(member, before, score);
         before
+    }
+
+    /// Does the same for a caller that has looked up the previous score.
+    pub(crate) fn replace_score(&mut self, member: &[u8], before: Option<f64>, score: f64) {
+        if before == Some(score) {
+            return;
+        }
+        if let Some(before) = before {
+            self.remove_from_score_index(&encode_entry(before, member));
+        }
+        let entry = encode_entry(score, member);
+        self.scores.set(member, &entry[..SCORE_BYTES]);
+        self.ranked.insert_sorted(&entry);
     }
 
     /// Removes a member. Returns whether it existed.

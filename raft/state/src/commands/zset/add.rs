@@ -34,9 +34,7 @@ pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
         let member = args.next_value()?;
         args.write(|edit| {
             edit.update_collection(&key, |set: &mut SortedSet| {
-                let sum = add_to_score(set.score(member.as_bytes()), by)?;
-                set.set(member.as_bytes(), sum);
-                Ok(score_to_reply(sum))
+                increment_member(set, by, &member, ZaddCondition::default())
             })
         })
     }),
@@ -135,7 +133,7 @@ pub(super) fn add_members(
             for (score, member) in members {
                 let before = set.score(member.as_bytes());
                 if only.allows(before, *score) && before != Some(*score) {
-                    set.set(member.as_bytes(), *score);
+                    set.replace_score(member.as_bytes(), before, *score);
                     added += usize::from(before.is_none());
                     changed += 1;
                 }
@@ -153,7 +151,7 @@ fn increment_member(set: &mut SortedSet, by: f64, member: &Value, only: ZaddCond
     if !only.allows(before, sum) {
         return Ok(RedisReply::Nil);
     }
-    set.set(member.as_bytes(), sum);
+    set.replace_score(member.as_bytes(), before, sum);
     Ok(score_to_reply(sum))
 }
 

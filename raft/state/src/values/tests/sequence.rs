@@ -108,6 +108,27 @@ fn sequence_matches_a_vec_model() {
 }
 
 #[test]
+fn entry_of_the_same_length_is_overwritten_in_place_unless_it_is_shared() {
+    let entry = |name: u8, fill: u8| [&[name][..], &[fill; 1_500]].concat();
+    let address = |sequence: &ItemSequence| sequence.get(1).expect("there are three").bytes().as_ptr();
+    let mut sequence = ItemSequence::default();
+    assert!((0..3).all(|name| sequence.upsert_sorted(&entry(name, 0), 1)));
+    let before = address(&sequence);
+    sequence.take_changed();
+    assert!(!sequence.upsert_sorted(&entry(1, 1), 1));
+    assert!(sequence.take_changed());
+    assert_eq!(address(&sequence), before);
+
+    let reply = sequence.get(1).expect("there are three").to_bytes();
+    sequence.replace(1, &entry(1, 2));
+    let view = sequence.clone();
+    sequence.upsert_sorted(&entry(1, 3), 1);
+    assert_eq!(reply, entry(1, 1));
+    assert_sequence_eq(&view, &[entry(0, 0), entry(1, 2), entry(2, 0)]);
+    assert_sequence_eq(&sequence, &[entry(0, 0), entry(1, 3), entry(2, 0)]);
+}
+
+#[test]
 fn sequence_merges_leaves_after_removals() {
     let mut sequence = ItemSequence::default();
     (0..40_000_u32).for_each(|number| sequence.push(&number.to_be_bytes()));
