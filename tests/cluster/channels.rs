@@ -64,17 +64,18 @@ fn a_subscriber_that_never_reads_is_disconnected_and_delays_nobody() {
     let mut publisher = RedisTextClient::connect(ports[0]);
     let mut reader = subscribe(ports[1], &mut publisher, 1);
     let _silent = subscribe(ports[1], &mut publisher, 2);
-    let before = cluster.nodes[1].memory_bytes("VmRSS");
+    // Not from the first reading, nor by the kernel's peak: those include what the node's start has freed.
+    let (mut lowest_bytes, mut grown_bytes) = (u64::MAX, 0);
     let payload = "x".repeat(1 << 20);
     let message = format!("*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$1048576\r\n{payload}\r\n");
     for _ in 0..150 {
         publisher.send(&message);
         assert!(publisher.read_reply().parse::<usize>().expect("a count") <= 2);
         assert_eq!(reader.read_reply(), format!("[message, news, {payload}]"));
+        let resident_bytes = cluster.nodes[1].memory_bytes("VmRSS");
+        lowest_bytes = lowest_bytes.min(resident_bytes);
+        grown_bytes = grown_bytes.max(resident_bytes - lowest_bytes);
     }
     assert_eq!(publisher.run_command("PUBSUB NUMSUB news"), "[news, 1]");
-    // The kernel updates the peak lazily: it can lie below an earlier reading.
-    let grown = cluster.nodes[1].memory_bytes("VmHWM").saturating_sub(before);
-    println!("{} MiB more at most", grown >> 20);
-    assert!(grown < 100 << 20, "{grown}");
+    assert!(grown_bytes < 100 << 20, "{grown_bytes}");
 }
