@@ -6,8 +6,9 @@ use steadfast_cli::command::tool::hide_global_options;
 use crate::suggestions;
 
 /// clap lists all commands under one heading, so the help's template lists them instead.
-const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export", "import"]),
+    ("Coordination", &["lock", "elect", "register", "session"]),
     ("Cluster", &["cluster", "node", "shard", "placement", "namespace", "cache", "keys"]),
     ("Access", &["user", "role", "token", "certs"]),
     ("Server", &["start", "dev"]),

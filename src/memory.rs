@@ -42,7 +42,8 @@ pub(crate) const PERMIT_BYTES: usize = 1 << 10;
 /// Subscriptions, and unread messages, get at most 1/N of the limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
-/// Of what remains, 1/N is kept for the allocator's waste and what snapshots retain. Writes slow down if that runs out.
+/// Of what remains, 1/N is kept for the allocator's waste, what snapshots retain, sessions and the replies kept for
+/// idempotency keys. Writes slow down if that runs out.
 const SLACK_DIVISOR: u64 = 5;
 /// Within the last 1/N of the limit, freed pages are released this often.
 const RELEASE_DIVISOR: u64 = 4;

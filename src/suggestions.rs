@@ -20,7 +20,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["set", "write", "store", "add"], "put KEY VALUE"),
     (&["setex", "psetex", "lease"], "put KEY VALUE --ttl 60s"),
     (&["setnx"], "put KEY VALUE --if-absent"),
-    (&["lock", "elect"], "put KEY OWNER --if-absent --ttl 30s"),
     (&["rm", "delete", "remove", "unset", "unlink"], "del KEY"),
     (&["read", "cat", "kv"], "get KEY"),
     (&["ls", "scan"], "list PREFIX"),
@@ -146,7 +145,6 @@ mod tests {
         assert_suggests("steadfast endpoint health", "steadfast cluster status");
         assert_suggests("steadfast -q kv put k v", "steadfast put KEY VALUE");
         assert_suggests("steadfast kv get k", "steadfast get KEY");
-        assert_suggests("steadfast lock k", "steadfast put KEY OWNER --if-absent --ttl 30s");
         assert_suggests("steadfast snapshot save f", "steadfast export -f FILE");
         assert_suggests("steadfast cluster nodes", "steadfast cluster status");
         assert_suggests("steadfast publish c m", "redis-cli -p 7501 PUBLISH");

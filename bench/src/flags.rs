@@ -198,6 +198,7 @@ impl LoadFlags {
                 value_bytes: self.value_size,
                 ttl: self.ttl,
                 command: None,
+                has_idempotency_keys: false,
                 token,
                 replicas: self.wait,
                 timeout: globals.timeout.unwrap_or(TIMEOUT),
@@ -214,6 +215,7 @@ impl LoadFlags {
             warm_up: self.warm_up,
             limit: self.requests.map_or(LoadStopCondition::Time(self.time), LoadStopCondition::Requests),
             allow_misses: false,
+            locks: None,
         })
     }
 }

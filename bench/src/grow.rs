@@ -142,6 +142,7 @@ impl BenchGrowFlags {
             warm_up: WARM_UP,
             limit: LoadStopCondition::Time(self.time),
             allow_misses: false,
+            locks: None,
         };
         let before = fleet.resource_usage()?;
         let (count, keys) = ((new.end - new.start) as f64, new.end);

@@ -53,7 +53,11 @@ impl SlotLeaders {
     }
 
     pub(crate) fn leader_of(&self, digits: &KeyDigits) -> usize {
-        self.0[usize::from(key_slot(digits))].load(Ordering::Relaxed).into()
+        self.leader_of_slot(key_slot(digits))
+    }
+
+    pub(crate) fn leader_of_slot(&self, slot: u16) -> usize {
+        self.0[usize::from(slot)].load(Ordering::Relaxed).into()
     }
 
     pub(crate) fn set_leader(&self, slots: RangeInclusive<u16>, server: usize) {

@@ -1,7 +1,7 @@
 //! A counter that reports unknown outcomes.
 //!
-//! An increment is not idempotent, so an unknown outcome cannot be retried. It is returned to the
-//! caller, so no increment is silently lost or counted twice.
+//! The client repeats an increment safely until its timeout. An outcome that is still unknown then is
+//! returned to the caller, so no increment is silently lost or counted twice.
 //!
 //! ```sh
 //! steadfast dev &

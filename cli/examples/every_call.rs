@@ -21,6 +21,7 @@ use steadfast_cli::client::cache::Caching;
 use steadfast_cli::client::incr::Incr;
 use steadfast_cli::client::kv::{Condition, Consistency};
 use steadfast_cli::client::list::Listing;
+use steadfast_cli::client::lock::LockOptions;
 use steadfast_cli::client::membership::{Begun, Change};
 use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT, Error};
 
@@ -99,6 +100,36 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
+/// Sessions, and the keys and locks that end with them.
+pub(crate) async fn sessions(client: &Client) -> Result<(), Error> {
+    let ttl = Duration::from_secs(10);
+    let session = client.open_session(ttl).await?;
+    let member = session.ephemeral_client().put_sequential(b"every/member-", "10.0.0.1".into(), None).await?;
+    println!("registered as {member:?}");
+
+    let lock = session.lock("every/job", &LockOptions::default()).await?.expect("it waits without limit");
+    println!("{:?}", client.wait_for_new_holder("every/job", 0).await?);
+    tokio::select! {
+        () = session.in_doubt(ttl / 5) => println!("another may soon have the lock"),
+        () = session.ended() => println!("another may have the lock"),
+        fenced = async { lock.fenced_client().delete(b"every/draft", &Condition::Always).await } => drop(fenced?),
+    }
+    lock.release().await?;
+
+    // An operator frees a lock that another program holds.
+    let _held = session.lock("every/job", &LockOptions::default()).await?;
+    println!("{:?}", client.inspect_lock("every/job").await?);
+    client.release_lock("every/job", session.id()).await?;
+    session.close().await?;
+
+    // This one lives only as long as the program keeps it alive itself.
+    let id = client.open_unattended_session(ttl).await?.id;
+    client.keep_session_alive(id).await?;
+    println!("{:?} is one of {}", client.inspect_session(id).await?, client.list_sessions().await?.len());
+    client.close_session(id).await?;
+    Ok(())
+}
+
 /// The cluster, its nodes and its shards.
 pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     let endpoint = &client.endpoints()[0];
@@ -174,6 +205,7 @@ async fn main() -> Result<(), Error> {
     let client = Client::new(&ENDPOINTS_DEFAULT.map(str::to_owned), None)?.routed();
     keys(&client).await?;
     many(&client).await?;
+    sessions(&client).await?;
     cluster(&client).await?;
     users(&client).await?;
     members(&client).await

@@ -19,9 +19,9 @@ use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
 /// The newest response metadata of each slot that this client wrote to.
 #[derive(Default)]
-pub(crate) struct Session(Vec<(u16, Facts)>);
+pub(crate) struct OwnWrites(Vec<(u16, Facts)>);
 
-impl Session {
+impl OwnWrites {
     /// Stores a value, and remembers its shard's position.
     pub(crate) async fn put(&mut self, client: &Client, key: &[u8], value: Bytes) -> Result<(), ClientError> {
         let facts = client.put(key, value, None, &Condition::Always).await?.facts;
@@ -55,9 +55,9 @@ impl Session {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), ClientError> {
     let client = Client::new(&ENDPOINTS_DEFAULT.map(str::to_owned), None)?.routed();
-    let mut session = Session::default();
-    session.put(&client, b"profile", "blue".into()).await?;
-    let value = session.get(&client, b"profile").await?.expect("it was just written");
+    let mut own_writes = OwnWrites::default();
+    own_writes.put(&client, b"profile", "blue".into()).await?;
+    let value = own_writes.get(&client, b"profile").await?.expect("it was just written");
     println!("{}", String::from_utf8_lossy(&value));
     Ok(())
 }

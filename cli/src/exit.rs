@@ -51,6 +51,7 @@ impl Exit {
         match (problem.outcome, problem.status) {
             (Outcome::Unknown, _) => Self::OutcomeUnknown,
             (_, 404) if code::NOT_FOUND.contains(&problem.code.as_str()) => Self::NotFound,
+            (_, 404) if problem.code == code::NO_SUCH_SESSION => Self::NotFound,
             (_, 412) => Self::PreconditionFailed,
             (_, 409) if code::UNCOUNTED.contains(&problem.code.as_str()) => Self::PreconditionFailed,
             (_, 401 | 403) => Self::NotAuthorised,

@@ -32,7 +32,7 @@ use crate::workload::{WorkloadKind, WorkloadProtocol};
 use FaultKind::{
     DamagedLog, Kill, OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
 };
-use WorkloadKind::{Bank, Counter, Register, Set, Txn};
+use WorkloadKind::{Bank, Counter, Election, Ephemeral, Lock, Register, Retry, Set, Txn};
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
@@ -138,6 +138,7 @@ const LEADER_ISOLATED: MutantFaults = MutantFaults::Scripted(5000, &[(500, 3500,
 /// those responses and the queued reads at once.
 const LEADER_PAUSED: MutantFaults = MutantFaults::Scripted(3000, &[(500, 1900, Pause, FaultTarget::Leader(1))]);
 const LEADER_KILLED: MutantFaults = MutantFaults::Scripted(4000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
+const KILLED_ONCE: MutantFaults = MutantFaults::Scripted(15_000, &[(500, 1000, Kill, FaultTarget::Leader(1))]);
 /// The leader of shard 0 dies in the middle of its commits.
 const COORDINATOR_KILLED: MutantFaults = MutantFaults::Scripted(2500, &[(500, 500, Kill, FaultTarget::Leader(0))]);
 /// It stands still for longer than its holds last, but mostly stays the leader.
@@ -238,6 +239,12 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
     mutant_scenario("prepare-locks-nothing", "txn", Txn, COORDINATOR_KILLED),
     mutant_scenario("commit-without-votes", "txn", Txn, COORDINATOR_STALLS),
     mutant_scenario("prepared-gives-up", "txn", Txn, COORDINATOR_STALLS),
+    // Few failovers: each extends the sessions of the clients that pause.
+    mutant_scenario("fence-ignored", "counter", Lock, KILLED_ONCE).with_duration_s(15),
+    mutant_scenario("waiter-granted", "lock", Lock, LEADER_KILLED),
+    mutant_scenario("waiter-granted", "lock", Election, LEADER_KILLED),
+    mutant_scenario("ephemeral-key-stays", "ephemeral", Ephemeral, COORDINATOR_KILLED),
+    mutant_scenario("idempotency-key-ignored", "counter", Retry, LEADER_KILLED),
     // Over HTTP the reply gives it away, by naming a weaker consistency.
     MutantScenario {
         protocol: Some(WorkloadProtocol::Redis),
@@ -309,6 +316,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_a_unit_test() {
-        assert_eq!(mutant_names().len(), 26);
+        assert_eq!(mutant_names().len(), 30);
     }
 }

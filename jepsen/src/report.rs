@@ -359,6 +359,11 @@ pub(crate) fn describe_operation(history: &OperationHistory, operation: &JepsenC
         }
         JepsenOpFunction::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
         JepsenOpFunction::Txn => format_steps(operation.steps_with_results()),
+        JepsenOpFunction::Acquire | JepsenOpFunction::Observe | JepsenOpFunction::LookUp => {
+            format!("{} {key}: {}", operation.function.as_str(), seen.unwrap_or("?".to_owned()))
+        }
+        JepsenOpFunction::Release => format!("release {key}, token {asked}"),
+        JepsenOpFunction::Register | JepsenOpFunction::Close => format!("{} {key}", operation.function.as_str()),
         JepsenOpFunction::Add => format!("add {asked}"),
         JepsenOpFunction::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
         JepsenOpFunction::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),

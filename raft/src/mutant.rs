@@ -67,6 +67,10 @@ mutants! {
     PreparedGivesUp "prepared-gives-up" "a shard aborts a prepared transaction whose coordinator is late"
     UnconfirmedRelease "unconfirmed-release" "a read-only transaction does not confirm that its shards were held"
     UnverifiedMultiRead "unverified-multi-read" "a read of several shards does not check that they stayed unchanged"
+    FenceIgnored "fence-ignored" "a fenced write is applied whoever holds the lock"
+    WaiterGranted "waiter-granted" "a session that waits for a lock is told that it holds it"
+    EphemeralKeyStays "ephemeral-key-stays" "an ephemeral key is stored without its session"
+    IdempotencyKeyIgnored "idempotency-key-ignored" "a write that is repeated with its idempotency key runs again"
 }
 
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node

@@ -235,6 +235,7 @@ impl ConfigLayer {
         let heartbeat = number(self.heartbeat_ms, ms(default.heartbeat));
         let election_min = number(self.election_ms_min, ms(default.election_min));
         let election_max = number(self.election_ms_max, ms(default.election_max));
+        let idempotency_ttl = number(self.idempotency_ttl_ms, ms(default.idempotency_ttl));
         let key = bytes(self.key_bytes_max, default.key_bytes_max as u64);
         let segment = bytes(self.segment_bytes, default.segment_bytes);
         let segments = number(self.segments_max, default.segments_max as u64);
@@ -250,6 +251,8 @@ impl ConfigLayer {
         check_at_least("election_ms_min", election_min, heartbeat.saturating_mul(3), "3 heartbeats")?;
         check_at_least("election_ms_max", election_max, election_min.saturating_add(1), "election_ms_min + 1")?;
         check_at_most("election_ms_max", election_max, ELECTION_MS_MAX, "a minute")?;
+        check_at_least("idempotency_ttl_ms", idempotency_ttl, 1_000, "a second")?;
+        check_at_most("idempotency_ttl_ms", idempotency_ttl, 7 * 24 * 3_600_000, "a week")?;
         check_at_least("key_bytes_max", key, limits::KEY_BYTES_MAX as u64, "1KiB")?;
         check_at_most("key_bytes_max", key, limits::LONG_KEY_BYTES_MAX as u64, "256KiB")?;
         check_at_least("segment_bytes", segment, limits::SEGMENT_BYTES_MIN, "16MiB")?;
@@ -270,6 +273,7 @@ impl ConfigLayer {
             log_memory_bytes_max: log_memory,
             memory_bytes_max: self.memory_max.map(|ByteSizeSetting(bytes)| bytes).or(memory),
             request_limits: self.validated_request_limits(limit_bytes)?,
+            idempotency_ttl: Duration::from_millis(idempotency_ttl),
             busy_requests_min: limits::BUSY_REQUESTS_MIN,
         })
     }

@@ -180,6 +180,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
          elections this long after it starts",
     ),
     setting_without_flag(
+        "idempotency_ttl_ms",
+        "600000",
+        "ms",
+        "how long the reply to a write with an [idempotency key](reference/idempotency.md) is kept; a second to a week",
+    ),
+    setting_without_flag(
         "key_bytes_max",
         "64KiB",
         "bytes",

@@ -146,7 +146,7 @@ fn register_procfs_metrics(registry: &mut Registry, holdings: &MemoryAndCertExpi
     for (part, bytes) in holdings.memory_parts.iter().chain([&other]) {
         parts.get_or_create(&[("part", part)]).set(bytes.cast_signed());
     }
-    let help = "Resident memory by part: data, log, events, requests, and other (connections, snapshots, allocator)";
+    let help = "Resident memory by part: data, sessions, idempotency, log, events, requests, and other (connections, snapshots, allocator)";
     registry.register("steadfast_memory_bytes", help, parts);
     let mut gauge = |name: &str, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));

@@ -49,6 +49,7 @@ mod head;
 mod kv;
 mod list;
 mod metrics;
+mod modifiers;
 mod multi_key;
 mod openapi;
 mod prefix;
@@ -58,6 +59,7 @@ mod response;
 mod route;
 mod router;
 mod routes;
+mod sessions;
 #[cfg(test)]
 mod tests;
 mod upload;

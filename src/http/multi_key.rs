@@ -108,7 +108,10 @@ fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MgetOrBatch) -> Result<Mul
             &[QueryParam::Consistency, QueryParam::Db, QueryParam::MaxStaleness, QueryParam::Timeout],
             limits::READ_TIMEOUT_DEFAULT,
         ),
-        MgetOrBatch::Batch => (&[QueryParam::Db, QueryParam::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
+        MgetOrBatch::Batch => (
+            &[QueryParam::Db, QueryParam::Sequence, QueryParam::Session, QueryParam::Timeout],
+            limits::WRITE_TIMEOUT_DEFAULT,
+        ),
     };
     let query = QueryParams::parse(uri, known)?;
     let timeout = query.timeout(default)?;
@@ -169,7 +172,8 @@ async fn execute_all(
     let slots = stream::iter(slots.into_values()).map(|items| async move {
         let mut done = Vec::with_capacity(items.len());
         for (at, typed) in items {
-            let carried_out = execute_item(node, typed, consistency, deadline, values);
+            let node = node.for_batch_item(at);
+            let carried_out = execute_item(&node, typed, consistency, deadline, values);
             done.push((at, Box::pin(carried_out).await));
         }
         done

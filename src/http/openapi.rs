@@ -112,6 +112,7 @@ fn render_document() -> String {
         "tags": [
             { "name": "keys", "description": "Keys and their values." },
             { "name": "channels", "description": "Publish and subscribe." },
+            { "name": "sessions", "description": "Sessions, locks and elections." },
             { "name": "cluster", "description": "Nodes, shards and membership changes." },
             { "name": "node", "description": "The responding node." },
         ],
@@ -151,7 +152,7 @@ fn openapi_error_response(status: u16, problem: &Value) -> Value {
 
 fn route_tag(route: &HttpRoute) -> &'static str {
     match route.label {
-        "cluster" | "node" => route.label,
+        "cluster" | "node" | "sessions" => route.label,
         "publish" | "subscribe" => "channels",
         _ => "keys",
     }
@@ -183,13 +184,14 @@ fn describe_body_content(kind: BodyKind, schemas: &mut SchemaGenerator) -> Optio
 fn describe_operation(route: &HttpRoute, schemas: &mut SchemaGenerators) -> Value {
     let mut operation = json!({ "operationId": route.name, "tags": [route_tag(route)], "summary": route.summary });
     if !route.parameters.is_empty() {
-        let each = route.parameters.iter();
+        let modifiers = ["fence", "owner", "idempotency_key", "sequence"].iter().filter(|_| route.takes_modifiers);
+        let each = route.parameters.iter().chain(modifiers);
         operation["parameters"] =
             each.map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })).collect();
     }
     if let Some(content) = describe_body_content(route.body, &mut schemas.requests) {
         // An empty message is one, too.
-        let required = route.name != "publish";
+        let required = !["publish", "acquireLock"].contains(&route.name);
         operation["requestBody"] = json!({ "required": required, "content": content });
     }
     let mut responses = Map::new();
@@ -280,6 +282,7 @@ fn openapi_success_header_refs(route: &HttpRoute, status: u16) -> Value {
     let is_list = route.name == "list";
     let groups: &[&[&str]] = match (route.path, status) {
         (_, 307) => &[&["cache-control", "location", header::SERVER_TIMING, header::LEADER, header::SHARD]],
+        ("/v1/locks/{key}", _) => &[&["cache-control"]],
         (_, 202) => &[&["cache-control", "location"]],
         ("/v1/kv", _) if is_list => &[&["cache-control", header::SERVER_TIMING, header::CONSISTENCY]],
         ("/v1/kv" | "/v1/kv/{key}", 204) => &[METADATA_HEADERS, &[header::EXISTED, header::REVISION]],
@@ -337,6 +340,7 @@ fn all_parameters() -> Value {
         openapi_list_and_bulk_params(),
         event_parameters(),
         membership_parameters(),
+        session_parameters(),
     ] {
         let Value::Object(some) = some else { unreachable!("all are written as objects") };
         all.extend(some);
@@ -377,6 +381,34 @@ fn openapi_list_and_bulk_params() -> Value {
             "name": "values", "in": "query", "description": "Whether to include values.",
             "schema": { "type": "boolean" },
         },
+    })
+}
+
+fn session_parameters() -> Value {
+    let parameter = |name: &str, place: &str, description: &str, schema: &Value| {
+        let required = place == "path" || name == "session";
+        json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
+    };
+    let (id, flag) = (json!({ "type": "integer", "minimum": 0, "maximum": 1_u64 << 53 }), json!({ "type": "boolean" }));
+    let name = json!({ "type": "string", "minLength": 1, "maxLength": limits::LOCK_NAME_BYTES_MAX });
+    let permits = json!({ "type": "integer", "minimum": 1, "maximum": limits::LOCK_HOLDERS_MAX, "default": 1 });
+    let mut optional_session = parameter("session", "query", "The written keys end with this session.", &id);
+    optional_session["required"] = false.into();
+    json!({
+        "session_ttl": pattern_query_param("ttl", DURATION, "From 2s to 24h; 10s by default."),
+        "session_id": parameter("session", "path", "The session's id.", &id),
+        "session": parameter("session", "query", "The session that holds the lock.", &id),
+        "after_session": parameter("after", "query", "The last id of the previous page.", &id),
+        "lock": parameter("key", "path", "The lock's name.", &name),
+        "lock_wait": pattern_query_param("wait", TIMEOUT, "How long to wait; not at all by default."),
+        "keep_place": parameter("keep_place", "query", "Whether to stay in the queue after the wait.", &flag),
+        "shared": parameter("shared", "query", "Whether to share the lock. Excludes `permits`.", &flag),
+        "permits": parameter("permits", "query", "How many sessions may hold it at once.", &permits),
+        "after_fence": parameter("after", "query", "Wait while the first holder has this token; 0 is none.", &id),
+        "owner": optional_session,
+        "sequence": parameter("sequence", "query", "A higher one lets the `Idempotency-Key` be used again.", &id),
+        "idempotency_key": openapi_pattern_header_param(header::IDEMPOTENCY_KEY, "^.{1,255}$", "A repeat gets the first reply."),
+        "fence": openapi_pattern_header_param(header::FENCE, "^.+=[0-9]+$", "Write only while this grant of a lock holds."),
     })
 }
 

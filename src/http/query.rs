@@ -1,6 +1,7 @@
 //! Parses the query string. Unknown parameters are rejected, and only lists may repeat.
 
 use std::borrow::Cow;
+use std::str::FromStr;
 use std::time::Duration;
 
 use axum::http::Uri;
@@ -26,6 +27,7 @@ pub(super) enum QueryParam {
     DryRun,
     FirstLine,
     IfAbsent,
+    KeepPlace,
     Key64,
     Lease,
     Limit,
@@ -33,10 +35,14 @@ pub(super) enum QueryParam {
     MinRevision,
     OnMiss,
     Patterns,
+    Permits,
     Plan,
     Prefix,
     Prefix64,
     Reason,
+    Sequence,
+    Session,
+    Shared,
     StaleIfError,
     StaleWhileRevalidate,
     Start,
@@ -51,6 +57,9 @@ pub(super) enum QueryParam {
 pub(super) struct QueryParams<'a>(Vec<(QueryParam, Cow<'a, str>)>);
 
 impl QueryParam {
+    /// Those of every write of keys. The router reads them.
+    pub(super) const MODIFIERS: [Self; 2] = [Self::Sequence, Self::Session];
+
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::After => "after",
@@ -62,6 +71,7 @@ impl QueryParam {
             Self::DryRun => "dry_run",
             Self::FirstLine => "first_line",
             Self::IfAbsent => "if_absent",
+            Self::KeepPlace => "keep_place",
             Self::Key64 => "key64",
             Self::Lease => "lease",
             Self::Limit => "limit",
@@ -69,10 +79,14 @@ impl QueryParam {
             Self::MinRevision => "min_revision",
             Self::OnMiss => "on_miss",
             Self::Patterns => "pattern",
+            Self::Permits => "permits",
             Self::Plan => "plan",
             Self::Prefix => "prefix",
             Self::Prefix64 => "prefix64",
             Self::Reason => "reason",
+            Self::Sequence => "sequence",
+            Self::Session => "session",
+            Self::Shared => "shared",
             Self::StaleIfError => "stale_if_error",
             Self::StaleWhileRevalidate => "stale_while_revalidate",
             Self::Start => "start",
@@ -88,10 +102,25 @@ impl QueryParam {
 impl<'a> QueryParams<'a> {
     /// Reads the query of `uri`, for a route that knows these parameters.
     pub(super) fn parse(uri: &'a Uri, known: &[QueryParam]) -> Result<Self, Box<Problem>> {
+        Self::parse_with(uri, |name| lookup_param(name, known).map(Some))
+    }
+
+    /// Reads these parameters, and leaves the others to the route.
+    pub(super) fn pick(uri: &'a Uri, wanted: &[QueryParam]) -> Result<Self, Box<Problem>> {
+        Self::parse_with(uri, |name| {
+            let name = form_decode(name)?;
+            Ok(wanted.iter().copied().find(|it| it.as_str() == name))
+        })
+    }
+
+    fn parse_with(
+        uri: &'a Uri,
+        lookup: impl Fn(&str) -> Result<Option<QueryParam>, Box<Problem>>,
+    ) -> Result<Self, Box<Problem>> {
         let mut found: Vec<(QueryParam, Cow<'a, str>)> = Vec::new();
         for pair in uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let name = lookup_param(name, known)?;
+            let Some(name) = lookup(name)? else { continue };
             let is_list = matches!(name, QueryParam::Channels | QueryParam::Patterns);
             if !is_list && found.iter().any(|(other, _)| *other == name) {
                 let detail = format!("the parameter {} is given twice", name.as_str());
@@ -147,6 +176,14 @@ impl<'a> QueryParams<'a> {
                 Err(ErrorCode::BadParameter.with_hint(detail, format!("{name}=true")))
             }
         }
+    }
+
+    pub(super) fn number<T: FromStr>(&self, name: QueryParam) -> Result<Option<T>, Box<Problem>> {
+        let parse = |text: &str| {
+            let (name, hint) = (name.as_str(), "send a whole number within its range");
+            text.parse().or(Err(ErrorCode::BadParameter.with_hint(format!("{name}={text} cannot be used"), hint)))
+        };
+        self.get(name).map(parse).transpose()
     }
 
     /// Returns the database that it names, if any.

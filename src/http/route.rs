@@ -46,6 +46,8 @@ pub(super) struct HttpRoute {
     pub(super) with_metric_label_and_access: RequiredAccess,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [&'static str],
+    /// Whether it heeds a fence, a session and an idempotency key.
+    pub(super) takes_modifiers: bool,
     pub(super) body: BodyKind,
     pub(super) responses: &'static [ResponseSpec],
     /// Statuses of problems that a client should expect beside those that any request can meet.
@@ -76,6 +78,7 @@ pub(super) const fn declare_route(
         with_metric_label_and_access: RequiredAccess::Admin,
         summary: "",
         parameters: &[],
+        takes_modifiers: false,
         body: BodyKind::None,
         responses: &[],
         error_statuses: &[],
@@ -93,6 +96,10 @@ impl HttpRoute {
 
     pub(super) const fn parameters(self, parameters: &'static [&'static str]) -> Self {
         Self { parameters, ..self }
+    }
+
+    pub(super) const fn with_modifiers(self) -> Self {
+        Self { takes_modifiers: true, ..self }
     }
 
     pub(super) const fn body(self, body: BodyKind) -> Self {

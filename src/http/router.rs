@@ -31,7 +31,7 @@ use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
 use super::route::HttpRoute;
 use super::routes::{GET_KEY, ROUTES};
 use super::upload::BodyReservation;
-use super::{auth, head, query};
+use super::{auth, head, modifiers, query};
 use crate::access::ClientLogin;
 
 const KEY_ROUTE_LABELS: [&str; 9] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
@@ -201,6 +201,9 @@ async fn authorize_and_dispatch(
     let for_user =
         login.as_ref().map(|it| HttpSharedState { node: it.node.clone(), login: Some(Arc::clone(it)), ..app.clone() });
     let app = for_user.as_ref().unwrap_or(app);
+    let modified = modifiers::parse_modifiers(route, &request)?;
+    let modified = modified.map(|it| Box::new(HttpSharedState { node: app.node.with_modifiers(it), ..app.clone() }));
+    let app = modified.as_deref().unwrap_or(app);
     if route.with_metric_label_and_access != RequiredAccess::Admin {
         let upload = BodyReservation::meter_body(request.body_mut(), route, &app.capacity);
         // The node checks each key.

@@ -19,6 +19,7 @@ use steadfast_cli::api::membership::{JoinRequest, Operation, Operations, Plan};
 use steadfast_cli::api::namespace::{NamespaceRequest, NamespacesView};
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_cli::api::routing::Routing;
+use steadfast_cli::api::session::{LockGrant, LockView, ObserveEvent, SequentialKey, SessionView, SessionsView};
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
@@ -26,11 +27,11 @@ use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 
 use super::control::{self, cache, init, libraries, membership, namespaces, shards, users};
-use super::events::{channels, watch};
+use super::events::{channels, leaders, watch};
 use super::multi_key::{self, MgetOrBatch};
 use super::route::RouteHandler::{self, Call, Immediate, View};
 use super::route::{BodyKind, HttpRoute, ResponseSpec, declare_route, event_stream_body, json_body};
-use super::{bulk, kv, list, prefix};
+use super::{bulk, kv, list, prefix, sessions};
 
 /// Makes a [`RouteHandler`] of an async function, which may take one more argument.
 macro_rules! call {
@@ -59,6 +60,11 @@ const PREFIX_DELETED: ResponseSpec =
     ok_json_response::<DeletePrefixAnswer>("How many keys were deleted. Repeat the request until it is `complete`.");
 const USERS: &[ResponseSpec] = &[ok_json_response::<UsersView>("Users and roles.")];
 const NAMESPACES: &[ResponseSpec] = &[ok_json_response::<NamespacesView>("The namespaces.")];
+const SESSION: &[ResponseSpec] = &[ok_json_response::<SessionView>("The session.")];
+const LOCK_RESPONSES: &[ResponseSpec] = &[
+    ok_json_response::<LockGrant>("It is granted."),
+    (202, "Not granted yet. The session keeps its place: repeat the request, or release the lock.", BodyKind::None),
+];
 const PLANNED_OR_STARTED: &[ResponseSpec] = &[
     ok_json_response::<Plan>("Nothing was started: a `dry_run` plan, or `already` done or in progress."),
     (202, "Started. Location has the operation's progress.", json_body::<Operation>()),
@@ -81,6 +87,12 @@ impl HttpRoute {
             .body(json_body::<IncrRequest>())
             .responses(INCR_RESPONSES)
             .error_statuses(problems)
+    }
+
+    const fn with_session_defaults(self, need: RequiredAccess, parameters: &'static [&'static str]) -> Self {
+        self.with_metric_label_and_access("sessions", need)
+            .parameters(parameters)
+            .error_statuses(&[400, 403, 404, 408, 409, 413, 415, 503, 504, 507])
     }
 
     const fn with_node_change_docs(self) -> Self {
@@ -143,21 +155,31 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Stores the body under a key.")
         .with_key_write_defaults(PUT_RESPONSES)
         .parameters(&["key", "ttl", "db", "timeout", "if_match", "if_absent", "route"])
+        .with_modifiers()
         .body(BodyKind::Bytes),
     declare_route("DELETE", "/v1/kv/{key}", "delete", Call(kv::handle_delete))
         .summary("Removes a key.")
         .with_key_write_defaults(DELETE_RESPONSES)
-        .parameters(&["key", "db", "timeout", "if_match", "route"]),
+        .parameters(&["key", "db", "timeout", "if_match", "route"])
+        .with_modifiers(),
     // A key that no path carries is read at `/v1/kv?key64=`, too: that GET is described as the list.
     declare_route("PUT", "/v1/kv", "put64", Call(kv::handle_put))
         .summary("Stores the body under a base64url key.")
         .with_key_write_defaults(PUT_RESPONSES)
         .parameters(&["key64", "ttl", "db", "timeout", "if_match", "if_absent", "route"])
+        .with_modifiers()
         .body(BodyKind::Bytes),
     declare_route("DELETE", "/v1/kv", "delete64", Call(kv::handle_delete))
         .summary("Removes a base64url key.")
         .with_key_write_defaults(DELETE_RESPONSES)
-        .parameters(&["key64", "db", "timeout", "if_match", "route"]),
+        .parameters(&["key64", "db", "timeout", "if_match", "route"])
+        .with_modifiers(),
+    declare_route("POST", "/v1/kv", "putSequential", call!(kv::sequential::handle_put))
+        .summary("Stores the body under a prefix and a number that is greater than any before.")
+        .with_key_write_defaults(&[(201, "The new key.", json_body::<SequentialKey>())])
+        .parameters(&["prefix", "prefix64", "ttl", "db", "timeout"])
+        .with_modifiers()
+        .body(BodyKind::Bytes),
     declare_route("GET", "/v1/kv", "list", call!(list::handle_list))
         .summary("Lists keys in order across all shards, a page at a time.")
         .with_metric_label_and_access("list", RequiredAccess::Read)
@@ -186,25 +208,29 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/incr/{key}", "increment", call!(kv::handle_incr))
         .summary("Increments a counter.")
         .with_incr_defaults()
-        .parameters(&["key", "db", "timeout", "if_match", "if_absent", "route"]),
+        .parameters(&["key", "db", "timeout", "if_match", "if_absent", "route"])
+        .with_modifiers(),
     declare_route("POST", "/v1/incr", "increment64", call!(kv::handle_incr))
         .summary("Increments a counter under a base64url key.")
         .with_incr_defaults()
-        .parameters(&["key64", "db", "timeout", "if_match", "if_absent", "route"]),
+        .parameters(&["key64", "db", "timeout", "if_match", "if_absent", "route"])
+        .with_modifiers(),
     declare_route("POST", "/v1/txn", "transact", call!(kv::handle_txn))
         .summary("Runs an atomic transaction.")
         .with_metric_label_and_access("txn", RequiredAccess::Write)
         .parameters(&["db", "timeout", "route"])
+        .with_modifiers()
         .body(json_body::<TxnRequest>())
         .responses(&[ok_json_response::<TxnAnswer>("It was executed."), REDIRECT])
-        .error_statuses(&[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507]),
+        .error_statuses(&[400, 403, 408, 409, 412, 413, 415, 421, 422, 503, 504, 507]),
     declare_route("POST", "/v1/command", "command", call!(kv::handle_command))
         .summary("Runs any Redis data command.")
         .with_metric_label_and_access("command", RequiredAccess::Write)
         .parameters(&["consistency", "max_staleness", "min_revision", "db", "timeout", "route"])
+        .with_modifiers()
         .body(json_body::<CommandRequest>())
         .responses(&[ok_json_response::<CommandAnswer>("It was executed."), REDIRECT])
-        .error_statuses(&[400, 403, 408, 409, 413, 415, 421, 503, 504, 507]),
+        .error_statuses(&[400, 403, 408, 409, 412, 413, 415, 421, 503, 504, 507]),
     declare_route("POST", "/v1/mget", "mget", call!(multi_key::serve_multi_key, MgetOrBatch::Mget))
         .summary("Reads multiple keys independently.")
         .with_metric_label_and_access("mget", RequiredAccess::Read)
@@ -216,6 +242,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Runs multiple independent operations.")
         .with_metric_label_and_access("batch", RequiredAccess::Write)
         .parameters(&["db", "timeout", "route_many"])
+        .with_modifiers()
         .body(json_body::<BatchRequest>())
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
@@ -226,6 +253,46 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .body(json_body::<DeletePrefixRequest>())
         .responses(&[PREFIX_DELETED])
         .error_statuses(&[400, 403, 408, 413, 415, 503, 504, 507]),
+    declare_route("POST", "/v1/sessions", "openSession", call!(sessions::open))
+        .summary("Opens a session.")
+        .with_session_defaults(RequiredAccess::Write, &["session_ttl", "timeout"])
+        .responses(&[(201, "The session.", json_body::<SessionView>())]),
+    declare_route("GET", "/v1/sessions", "sessions", call!(sessions::list))
+        .summary("Lists the user's sessions, or all for an administrator.")
+        .with_session_defaults(RequiredAccess::Login, &["after_session", "timeout"])
+        .responses(&[ok_json_response::<SessionsView>("A page.")]),
+    declare_route("GET", "/v1/sessions/{session}", "session", call!(sessions::inspect))
+        .summary("Shows a session, its locks and its keys.")
+        .with_session_defaults(RequiredAccess::Login, &["session_id", "timeout"])
+        .responses(SESSION),
+    declare_route("POST", "/v1/sessions/{session}/keep-alive", "keepAlive", call!(sessions::keep_alive))
+        .summary("Starts a session's TTL again.")
+        .with_session_defaults(RequiredAccess::Login, &["session_id", "timeout"])
+        .responses(SESSION),
+    declare_route("DELETE", "/v1/sessions/{session}", "closeSession", call!(sessions::close))
+        .summary("Ends a session, releases its locks and deletes its keys.")
+        .with_session_defaults(RequiredAccess::Login, &["session_id", "timeout"])
+        .responses(&[(204, "It has ended.", BodyKind::None)]),
+    declare_route("POST", "/v1/locks/{key}", "acquireLock", call!(sessions::acquire))
+        .summary("Acquires a lock, with the body as its value. Idempotent.")
+        .with_session_defaults(
+            RequiredAccess::Write,
+            &["lock", "session", "lock_wait", "keep_place", "shared", "permits", "timeout"],
+        )
+        .body(BodyKind::Text)
+        .responses(LOCK_RESPONSES),
+    declare_route("DELETE", "/v1/locks/{key}", "releaseLock", call!(sessions::release))
+        .summary("Releases a lock, or leaves its queue.")
+        .with_session_defaults(RequiredAccess::Write, &["lock", "session", "timeout"])
+        .responses(&[(204, "It is released.", BodyKind::None)]),
+    declare_route("GET", "/v1/locks/{key}", "lock", call!(sessions::show))
+        .summary("Shows a lock's holders and queue, or waits for a new holder.")
+        .with_session_defaults(RequiredAccess::Read, &["lock", "after_fence", "lock_wait", "timeout"])
+        .responses(&[ok_json_response::<LockView>("The lock.")]),
+    declare_route("GET", "/v1/observe/{key}", "observe", call!(leaders::handle_observe))
+        .summary("Streams the leader of an election: a lock's first holder.")
+        .with_session_defaults(RequiredAccess::Read, &["lock", "timeout"])
+        .responses(&[(200, "An event at once, and one for each change.", event_stream_body::<ObserveEvent>())]),
     declare_route("GET", "/v1/export", "export", call!(bulk::stream_export))
         .summary("Streams keys and their values as JSON lines.")
         .with_metric_label_and_access("export", RequiredAccess::Read)

@@ -68,6 +68,10 @@ pub(super) enum ConnectionCommandFlag {
     RunsTransaction,
     /// It sends a message to the channel that is its first argument.
     Publishes,
+    /// It changes replicated state, so a pipeline with it must not be sent again blindly.
+    Changes,
+    /// It does not run, but says how the open transaction does.
+    ModifiesTransaction,
     /// Its arguments are keys that guard the next transaction.
     Watches,
     /// It leaves out of its reply what the caller may not see, so it needs no right to all keys.

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
-use super::commands::{COMMANDS, is_memory_stats, memory_stats};
+use super::commands::{COMMANDS, add_modifier, is_memory_stats, memory_stats};
 use super::monitor;
 use super::parser::RespRequest;
 use super::pipeline::{CommandPipeline, ReplyBudgetExhausted};
@@ -278,8 +278,11 @@ impl RedisSession {
             RedisReply::Done
         } else {
             let executes = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
-            let changes = runs_now
-                .is_some_and(|it| it.has_flag(ConnectionCommandFlag::Publishes) || it.audit_action(args).is_some());
+            let changes = runs_now.is_some_and(|it| {
+                it.has_flag(ConnectionCommandFlag::Publishes)
+                    || it.has_flag(ConnectionCommandFlag::Changes)
+                    || it.audit_action(args).is_some()
+            });
             let reply = {
                 let receiver = self.tracking.receiver(self.protocol);
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
@@ -398,7 +401,12 @@ impl RedisSession {
                 // An `EVALSHA` after it is parsed before `EXEC`, which loads it again and reports any error.
                 drop(self.port.node.load_script(text).await);
             }
-            let call = self.parse_for_transaction(command, args);
+            let mut call = self.parse_for_transaction(command, args);
+            if command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ModifiesTransaction))
+                && let Some(modifiers) = self.transaction.modifiers_mut()
+            {
+                call = call.and_then(|call| add_modifier(modifiers, args).map(|()| call));
+            }
             let queued = call.and_then(|call| self.transaction.enqueue(call, args, &self.port.node));
             let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
             return queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()));

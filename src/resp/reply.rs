@@ -7,6 +7,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::commands::args::truncate_for_error;
 use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
+use steadfast_state::entry::modifiers::IdempotencyError;
+use steadfast_state::entry::session::SessionError;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -307,6 +309,11 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
     };
     let kind = match refusal {
         RequestRefusal::OverLimit(violation) => return Failure::from(&**violation),
+        RequestRefusal::Session(error) => return session_error_reply(*error),
+        RequestRefusal::Idempotency(error @ IdempotencyError::TableFull) => {
+            return Failure::parse(&format!("OOM {error}"));
+        }
+        RequestRefusal::Idempotency(error) => return Failure::parse(&format!("KEYREUSED {error}")),
         RequestRefusal::TooLarge { .. } => FailureKind::Limit,
         RequestRefusal::Forbidden { .. } => FailureKind::NoPermission,
         RequestRefusal::Bootstrapping { .. } => FailureKind::Loading,
@@ -324,6 +331,19 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
         | RequestRefusal::Stopping { .. } => FailureKind::TryAgain,
     };
     Failure::new(kind, refusal.to_string())
+}
+
+fn session_error_reply(error: SessionError) -> Failure {
+    let code = match error {
+        SessionError::NoSession => "NOSESSION",
+        SessionError::OtherUser => "NOPERM",
+        SessionError::NotQueued => "NOTHELD",
+        SessionError::Fenced => "FENCED",
+        SessionError::TableFull => "OOM",
+        SessionError::OtherClaim | SessionError::TooManyLocks | SessionError::TooManyKeys => "ERR",
+        SessionError::HasKeys | SessionError::NotExpired => unreachable!("the node acts on these"),
+    };
+    Failure::parse(&format!("{code} {error}"))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::CROSSSLOT;
+use steadfast_raft::service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -68,6 +69,7 @@ struct MultiQueue {
     flush: Option<KeyspaceCommand>,
     /// What its last `SELECT` chose. The connection follows only when that runs, among the deferred commands.
     db: Option<Database>,
+    modifiers: Option<Box<WriteModifiers>>,
     /// Their bytes in a log entry.
     entry_bytes: usize,
     memory_bytes: usize,
@@ -137,6 +139,10 @@ impl MultiState {
         self.queue.take().ok_or("DISCARD without MULTI")?;
         self.unwatch();
         Ok(RedisReply::Done)
+    }
+
+    pub(super) fn modifiers_mut(&mut self) -> Option<&mut WriteModifiers> {
+        Some(self.queue.as_mut()?.modifiers.get_or_insert_default())
     }
 
     pub(super) fn unwatch(&mut self) {
@@ -271,7 +277,7 @@ impl MultiState {
         port: &RedisPortState,
         node: &Node,
     ) -> Result<Option<(Vec<RedisReply>, CommandsDeferredAfterExec)>, Failure> {
-        let MultiQueue { mut calls, functions, deferred, aborted, .. } =
+        let MultiQueue { mut calls, functions, deferred, modifiers, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
         let is_unguarded = self.failed_watches != WatchCommandErrors::None;
         let calls_bytes_max = self.calls_bytes_max(node);
@@ -280,7 +286,7 @@ impl MultiState {
         if let Some(why) = aborted.or(is_unguarded.then_some(WATCH_FAILED)) {
             return Err(why);
         }
-        if calls.is_empty() && watched.is_empty() {
+        if calls.is_empty() && watched.is_empty() && modifiers.as_ref().is_none_or(|it| it.fence.is_none()) {
             return Ok(Some((Vec::new(), deferred)));
         }
         if !functions.is_empty() {
@@ -299,7 +305,8 @@ impl MultiState {
         }
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
-        match node.exec_transaction(watched, calls, deadline).await {
+        let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
+        match modified.as_ref().unwrap_or(node).exec_transaction(watched, calls, deadline).await {
             Ok(Some(mut outputs)) => {
                 nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
                 limit::find_abort_error(&outputs).map_or(Ok(Some((outputs, deferred))), Err)

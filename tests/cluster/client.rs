@@ -258,7 +258,7 @@ fn a_session_reads_its_own_writes_at_any_node() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     wait_for_all_leaders(&cluster);
     block_on(async {
-        let mut session = read_your_writes::Session::default();
+        let mut session = read_your_writes::OwnWrites::default();
         for n in 0..60 {
             let (writes, reads) = (client_for_node(&cluster, n % 3).routed(), client_for_node(&cluster, (n + 1) % 3));
             let value = n.to_string();
@@ -277,6 +277,7 @@ fn every_client_call_in_the_example_succeeds_on_a_real_cluster() {
     block_on(async {
         every_call::keys(&client).await.expect("keys");
         every_call::many(&client).await.expect("many keys");
+        every_call::sessions(&client).await.expect("sessions");
         every_call::cluster(&client).await.expect("the cluster");
         every_call::users(&client).await.expect("its users");
         every_call::members(&client).await.expect("its members");

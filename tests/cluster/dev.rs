@@ -115,6 +115,9 @@ impl DevProcess {
         let mut command = Command::new("sh");
         command.args(["-e", "-c", &script]).current_dir(self.root.path());
         command.env("STEADFAST_ENDPOINTS", endpoints.join(","));
+        // For the commands that `steadfast lock` runs.
+        let folder = Path::new(PROGRAM).parent().expect("it is a file").display();
+        command.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap_or_default()));
         command
     }
 

@@ -17,6 +17,7 @@
 //!   data         counting, transactions, many keys at once
 //!   bulk         exports and imports
 //!   waits        reads that wait for a change, or for a replica
+//!   sessions     locks and fences over HTTP, and commands that run under them
 //!   jepsen       the harness that injects faults, from its command line
 //!   bench        the load generator, from its command line
 //!   redis        clients that speak the Redis protocol
@@ -70,6 +71,7 @@ mod redis;
 #[path = "../../src/reference.rs"]
 mod reference;
 mod segments;
+mod sessions;
 mod size;
 mod slow_and_paused;
 mod stops;

@@ -1,5 +1,6 @@
 //! The workloads of a comparison.
 
+use crate::load::LockContention;
 use crate::servers::BenchedSystemKind;
 use crate::target::LoadRoutingMode;
 use crate::wire::LoadProtocol;
@@ -30,6 +31,8 @@ pub(crate) struct BenchmarkCase {
     pub(crate) pipeline_depth: usize,
     /// What writes, if not SET.
     pub(crate) command: Option<&'static [&'static str]>,
+    pub(crate) has_idempotency_keys: bool,
+    pub(crate) locks: Option<LockContention>,
     pub(crate) read_ratio: f64,
     pub(crate) zipf: Option<f64>,
     /// Run open-loop at half the throughput of this other case.
@@ -51,10 +54,13 @@ const HTTP: BenchmarkCase = BenchmarkCase {
     connections: SATURATING_CLIENTS,
     pipeline_depth: 1,
     command: None,
+    has_idempotency_keys: false,
+    locks: None,
     read_ratio: 0.0,
     zipf: None,
     half_rate_of: None,
 };
+const LOCK: BenchmarkCase = BenchmarkCase { locks: Some(LockContention::None), ..HTTP };
 const REDIS: BenchmarkCase = BenchmarkCase { family: BenchProtocolFamily::Redis, ..HTTP };
 const HSET: BenchmarkCase = BenchmarkCase { command: Some(&["HSET", "KEY", "field", "VALUE"]), ..REDIS };
 const LPUSH: BenchmarkCase = BenchmarkCase { command: Some(&["LPUSH", "KEY", "VALUE"]), ..REDIS };
@@ -64,7 +70,7 @@ const EVAL: BenchmarkCase =
     BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
 /// In the order in which they are measured.
-pub(crate) const CASES: [BenchmarkCase; 23] = [
+pub(crate) const CASES: [BenchmarkCase; 27] = [
     BenchmarkCase { name: "http-put", description: "writes, 64 clients, each key at its leader", ..HTTP },
     BenchmarkCase {
         name: "http-put-half",
@@ -79,6 +85,20 @@ pub(crate) const CASES: [BenchmarkCase; 23] = [
         ..HTTP
     },
     BenchmarkCase { name: "http-put-1", description: "writes, one client", connections: 1, ..HTTP },
+    BenchmarkCase {
+        name: "http-put-once",
+        description: "http-put, with an idempotency key for each write",
+        has_idempotency_keys: true,
+        ..HTTP
+    },
+    BenchmarkCase { name: "lock", description: "acquire and release, 64 clients with a lock each", ..LOCK },
+    BenchmarkCase { name: "lock-1", description: "the same, one client", connections: 1, ..LOCK },
+    BenchmarkCase {
+        name: "lock-handover",
+        description: "the same, 64 clients that wait for one lock",
+        locks: Some(LockContention::OneLock),
+        ..HTTP
+    },
     BenchmarkCase {
         name: "http-get",
         description: "reads, 64 clients, each key at its leader",
@@ -127,7 +147,7 @@ impl BenchmarkCase {
     pub(crate) fn supports_server(&self, kind: BenchedSystemKind) -> bool {
         match kind {
             BenchedSystemKind::Steadfast => true,
-            BenchedSystemKind::Etcd => self.family == BenchProtocolFamily::Http,
+            BenchedSystemKind::Etcd => self.family == BenchProtocolFamily::Http && !self.has_idempotency_keys,
             BenchedSystemKind::Bare => self.family == BenchProtocolFamily::Http && 1.0 <= self.read_ratio,
             // Writes are compared with durable Redis, reads with Redis alone, and a mix with both.
             BenchedSystemKind::Redis => self.family == BenchProtocolFamily::Redis && self.read_ratio < 1.0,
@@ -178,7 +198,10 @@ mod tests {
     #[test]
     fn bench_compare_defaults_to_workloads_that_two_servers_support() {
         let etcd = selected_case_names(&[], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Etcd]).expect("some");
-        assert!(etcd.len() == 7 && etcd.iter().all(|name| name.starts_with("http-")), "{etcd:?}");
+        assert!(
+            etcd.len() == 10 && etcd.iter().all(|it| it.starts_with("http-") || it.starts_with("lock")),
+            "{etcd:?}"
+        );
         let redis = selected_case_names(
             &[],
             &[BenchedSystemKind::Steadfast, BenchedSystemKind::Redis, BenchedSystemKind::RedisStandalone],

@@ -210,6 +210,7 @@ impl BenchCompareFlags {
             warm_up: WARM_UP,
             limit: LoadStopCondition::Time(self.time),
             allow_misses: false,
+            locks: case.locks,
         }
     }
 }
@@ -276,7 +277,11 @@ impl BenchComparisonSession<'_> {
         let whole = self.rows.iter().find(|row| Some(row.load) == case.half_rate_of && row.fleet == fleet);
         let whole = whole.and_then(|row| row.rounds.last()).map(|it| it.requests_per_second);
         let fleet = &self.fleets[fleet];
-        let options = LoadRequestOptions { command: case.command, ..request_options(self.flags.value_size) };
+        let options = LoadRequestOptions {
+            command: case.command,
+            has_idempotency_keys: case.has_idempotency_keys,
+            ..request_options(self.flags.value_size)
+        };
         let (target, options) = fleet.target_for(case.protocols(), case.route, &options)?;
         let load = LoadSpec { options, rate: whole.map(|it| it / 2.0), ..self.flags.load_for_case(case) };
         let (usage, syncs) = (fleet.resource_usage()?, fleet.log_sync_count());
@@ -294,6 +299,7 @@ pub(crate) fn request_options(value_bytes: usize) -> LoadRequestOptions {
         value_bytes,
         ttl,
         command: None,
+        has_idempotency_keys: false,
         token,
         replicas,
         timeout: REQUEST_TIMEOUT,

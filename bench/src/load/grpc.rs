@@ -61,7 +61,8 @@ impl GrpcLoadWorker<'_> {
         while let Some(due) = self.wait_until_due().await
             && let Some((key, server, writes)) = self.draw_request(home)
         {
-            let call = self.call(members[server].clone(), &config.target.endpoints[server], &key, writes);
+            let (path, body) = (if writes { PUT_PATH } else { RANGE_PATH }, self.codec.encode_request(&key, writes));
+            let call = call((&members[server], &config.target.endpoints[server]), path, body);
             let response = timeout(Duration::from_nanos(config.timeout), call).await;
             let verdict = response
                 .unwrap_or_else(|_elapsed| Err(config.timeout_failure()))
@@ -102,36 +103,34 @@ impl GrpcLoadWorker<'_> {
         Some((key, server, self.config.read_ratio <= random.random::<f64>()))
     }
 
-    /// Makes one call, and returns the body of its response.
-    async fn call(
-        &self,
-        member: SendRequest<Bytes>,
-        endpoint: &ServerEndpoint,
-        key: &KeyDigits,
-        writes: bool,
-    ) -> Result<Vec<u8>, LoadRequestFailure> {
-        let broke = |error: h2::Error| LoadRequestFailure::new("the connection broke", error.to_string());
-        let url = format!("http://{}{}", endpoint.address, if writes { PUT_PATH } else { RANGE_PATH });
-        let head = Request::post(url).header("content-type", "application/grpc").header("te", "trailers").body(());
-        let sent = member.ready().await.map_err(broke)?.send_request(head.expect("an address is a host"), false);
-        let (response, mut request) = sent.map_err(broke)?;
-        request.send_data(self.codec.encode_request(key, writes).into(), true).map_err(broke)?;
-        let (head, mut stream) = response.await.map_err(broke)?.into_parts();
-        let mut body = Vec::new();
-        while let Some(chunk) = stream.data().await.transpose().map_err(broke)? {
-            stream.flow_control().release_capacity(chunk.len()).map_err(broke)?;
-            body.extend_from_slice(&chunk);
-        }
-        // An error may come without a body, and then has no trailers.
-        check_status(&stream.trailers().await.map_err(broke)?.unwrap_or(head.headers)).map(|()| body)
-    }
-
     fn tally(&self, record: impl FnOnce(&mut LoadTally)) {
         record(&mut self.config.shared_tally.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
-async fn connect(endpoint: &ServerEndpoint) -> io::Result<SendRequest<Bytes>> {
+/// Makes one call, and returns the body of its response.
+pub(super) async fn call(
+    (member, endpoint): (&SendRequest<Bytes>, &ServerEndpoint),
+    path: &str,
+    body: Vec<u8>,
+) -> Result<Vec<u8>, LoadRequestFailure> {
+    let broke = |error: h2::Error| LoadRequestFailure::new("the connection broke", error.to_string());
+    let url = format!("http://{}{path}", endpoint.address);
+    let head = Request::post(url).header("content-type", "application/grpc").header("te", "trailers").body(());
+    let sent = member.clone().ready().await.map_err(broke)?.send_request(head.expect("an address is a host"), false);
+    let (response, mut request) = sent.map_err(broke)?;
+    request.send_data(body.into(), true).map_err(broke)?;
+    let (head, mut stream) = response.await.map_err(broke)?.into_parts();
+    let mut body = Vec::new();
+    while let Some(chunk) = stream.data().await.transpose().map_err(broke)? {
+        stream.flow_control().release_capacity(chunk.len()).map_err(broke)?;
+        body.extend_from_slice(&chunk);
+    }
+    // An error may come without a body, and then has no trailers.
+    check_status(&stream.trailers().await.map_err(broke)?.unwrap_or(head.headers)).map(|()| body)
+}
+
+pub(super) async fn connect(endpoint: &ServerEndpoint) -> io::Result<SendRequest<Bytes>> {
     let stream = TcpStream::connect(endpoint.address).await?;
     stream.set_nodelay(true)?;
     let mut builder = h2::client::Builder::new();

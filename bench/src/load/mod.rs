@@ -5,6 +5,7 @@
 //!   worker    a thread that drives many clients
 //!   client    one client: its connections and its batch of requests
 //!   grpc      the same as `worker`, for clients that share connections
+//!   locks     the same, for clients that acquire locks
 //!   pace      when requests are due; polling
 //! ```
 
@@ -32,11 +33,14 @@ use crate::wire::{LoadProtocol, LoadRequestCodec, LoadRequestOptions};
 
 mod client;
 mod grpc;
+mod locks;
 mod pace;
 mod worker;
 
 use client::LoadClient;
 use grpc::GrpcLoadWorker;
+pub(crate) use locks::LockContention;
+use locks::LockLoadWorker;
 use pace::LoadPacingSchedule;
 use worker::{LoadWorker, LoadWorkerConfig};
 
@@ -59,6 +63,8 @@ pub(crate) struct LoadSpec {
     pub(crate) warm_up: Duration,
     pub(crate) limit: LoadStopCondition,
     pub(crate) allow_misses: bool,
+    /// If set, clients acquire and release locks instead, in one thread and for a set time.
+    pub(crate) locks: Option<LockContention>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -140,6 +146,7 @@ impl LoadSpec {
             distribution: KeyDistribution::Once(range),
             read_ratio: 0.0,
             rate: None,
+            locks: None,
             warm_up: Duration::ZERO,
             limit: LoadStopCondition::Requests(u64::MAX),
             ..self.clone()
@@ -259,6 +266,11 @@ impl LoadSpec {
             remaining: pace.remaining / threads + u64::from(first < pace.remaining % threads),
             ..pace.clone()
         };
+        if let Some(contention) = self.locks {
+            let (clients, is_etcd) = (self.connections, self.options.protocol.is_etcd());
+            let worker = LockLoadWorker { config: plan, schedule: part, contention, clients, is_etcd };
+            return Ok(Box::new(|| worker.run_and_return_cpu_time()));
+        }
         let keys = match &self.distribution {
             KeyDistribution::Uniform(count) => KeyGenerator::Uniform(*count),
             KeyDistribution::Zipf(count, exponent) => KeyGenerator::Zipf(ZipfSampler::new(*count, *exponent)),
@@ -472,6 +484,7 @@ mod tests {
     fn default_options() -> LoadRequestOptions {
         LoadRequestOptions {
             command: None,
+            has_idempotency_keys: false,
             protocol: LoadProtocol::Redis,
             value_bytes: 100,
             ttl: None,
@@ -493,6 +506,7 @@ mod tests {
             warm_up: Duration::ZERO,
             limit: LoadStopCondition::Requests(2_000),
             allow_misses: false,
+            locks: None,
         }
     }
 

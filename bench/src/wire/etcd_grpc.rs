@@ -1,17 +1,26 @@
-//! The gRPC API of etcd: `KV.Put` and `KV.Range`, whose messages have so few fields that they need no generated code.
+//! The gRPC API of etcd: puts, ranges, leases and locks, whose messages have so few fields that they need no generated code.
 
 use super::{LoadRequestFailure, LoadResponseVerdict, LoadValueTemplate, http};
 use crate::keys::{KEY_PREFIX, KeyDigits};
 
 pub(crate) const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 pub(crate) const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
+pub(crate) const LEASE_GRANT_PATH: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(crate) const LEASE_REVOKE_PATH: &str = "/etcdserverpb.Lease/LeaseRevoke";
+pub(crate) const LOCK_PATH: &str = "/v3lockpb.Lock/Lock";
+pub(crate) const UNLOCK_PATH: &str = "/v3lockpb.Lock/Unlock";
 
-/// Field numbers, from etcd's `rpc.proto` and `kv.proto`.
+/// Field numbers, from etcd's `rpc.proto`, `kv.proto` and `v3lock.proto`.
 const REQUEST_KEY: u8 = 1;
 const PUT_VALUE: u8 = 2;
 const RESPONSE_HEADER: u8 = 1;
 const RANGE_KVS: u8 = 2;
 const KV_VALUE: u8 = 5;
+const GRANT_TTL: u8 = 1;
+const GRANT_ID: u8 = 2;
+const REVOKE_ID: u8 = 1;
+const LOCK_LEASE: u8 = 2;
+const LOCK_RESPONSE_KEY: u8 = 2;
 
 /// Protobuf's wire types.
 const VARINT: u8 = 0;
@@ -31,15 +40,13 @@ impl EtcdGrpcCodec {
 
     /// Returns the body of a request.
     pub(crate) fn encode_request(&self, key: &KeyDigits, writes: bool) -> Vec<u8> {
-        let mut body = vec![0; FRAME_HEADER_BYTES];
-        put_field(&mut body, REQUEST_KEY, [KEY_PREFIX.as_bytes(), key]);
-        if writes {
-            let (head, length) = self.value.encoded_prefix(key);
-            put_field(&mut body, PUT_VALUE, [&head[..length], &self.value.encoded[length..]]);
-        }
-        let length = u32::try_from(body.len() - FRAME_HEADER_BYTES).expect("a value is bounded");
-        body[1..FRAME_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
-        body
+        frame(|body| {
+            put_field(body, REQUEST_KEY, [KEY_PREFIX.as_bytes(), key]);
+            if writes {
+                let (head, length) = self.value.encoded_prefix(key);
+                put_field(body, PUT_VALUE, [&head[..length], &self.value.encoded[length..]]);
+            }
+        })
     }
 
     /// Judges the body of a response whose status was OK.
@@ -61,15 +68,52 @@ impl EtcdGrpcCodec {
     }
 }
 
+pub(crate) fn lease_grant_request(id: u64, ttl_s: u64) -> Vec<u8> {
+    frame(|body| [(GRANT_TTL, ttl_s), (GRANT_ID, id)].into_iter().for_each(|(field, it)| put_number(body, field, it)))
+}
+
+pub(crate) fn lease_revoke_request(id: u64) -> Vec<u8> {
+    frame(|body| put_number(body, REVOKE_ID, id))
+}
+
+pub(crate) fn lock_request(name: &str, lease: u64) -> Vec<u8> {
+    frame(|body| {
+        put_field(body, REQUEST_KEY, [name.as_bytes(), &[]]);
+        put_number(body, LOCK_LEASE, lease);
+    })
+}
+
+/// Returns the request that releases what this response has granted, if it has.
+pub(crate) fn unlock_request(lock_response: &[u8]) -> Option<Vec<u8>> {
+    let key = find_field(lock_response.get(FRAME_HEADER_BYTES..)?, LOCK_RESPONSE_KEY)?;
+    Some(frame(|body| put_field(body, REQUEST_KEY, [key, &[]])))
+}
+
+fn frame(put_message: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut body = vec![0; FRAME_HEADER_BYTES];
+    put_message(&mut body);
+    let length = u32::try_from(body.len() - FRAME_HEADER_BYTES).expect("a value is bounded");
+    body[1..FRAME_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
+    body
+}
+
 fn put_field(out: &mut Vec<u8>, number: u8, parts: [&[u8]; 2]) {
     out.push(number << 3 | LENGTH_DELIMITED);
-    let mut length = parts[0].len() + parts[1].len();
-    while 0x80 <= length {
-        out.push(length.to_le_bytes()[0] | 0x80);
-        length >>= 7;
-    }
-    out.push(length.to_le_bytes()[0]);
+    put_varint(out, (parts[0].len() + parts[1].len()) as u64);
     parts.iter().for_each(|part| out.extend_from_slice(part));
+}
+
+fn put_number(out: &mut Vec<u8>, number: u8, value: u64) {
+    out.push(number << 3 | VARINT);
+    put_varint(out, value);
+}
+
+fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+    while 0x80 <= value {
+        out.push(value.to_le_bytes()[0] | 0x80);
+        value >>= 7;
+    }
+    out.push(value.to_le_bytes()[0]);
 }
 
 /// Returns the first length-delimited field of this number. `None` also if the message is malformed.

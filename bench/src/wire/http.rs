@@ -3,16 +3,15 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 use std::mem::MaybeUninit;
-use std::time::Duration;
 
 use httparse::{ParserConfig, Status};
 use steadfast_cli::api::problem::code;
 
 use super::{
-    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
+    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadRequestOptions, LoadResponseVerdict,
     LoadResponseVerdictAndLength, MalformedResponse,
 };
-use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
+use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits, key_digits};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
@@ -48,19 +47,28 @@ pub(crate) fn format_request_head(
 /// Returns the templates for a write and a read.
 pub(super) fn put_and_get_templates(
     host: &str,
-    token: Option<&str>,
-    ttl: Option<Duration>,
+    shape: &LoadRequestOptions,
     value: &[u8],
 ) -> (EncodedLoadRequestTemplate, EncodedLoadRequestTemplate) {
     let path = format!("/v1/kv/{KEY_PREFIX}{}", "0".repeat(KEY_DIGITS));
-    let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
+    let ttl = shape.ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
     let request = |method: &str, query: &str, value: &[u8]| {
-        let head = format_request_head(method, &format!("{path}{query}"), host, token, value.len());
+        let mut head =
+            format_request_head(method, &format!("{path}{query}"), host, shape.token.as_deref(), value.len());
+        if method == "PUT" && shape.has_idempotency_keys {
+            head.insert_str(head.len() - 2, &format!("Idempotency-Key: {}\r\n", "0".repeat(2 * KEY_DIGITS)));
+        }
         let key_offset = method.len() + 1 + path.len() - KEY_DIGITS;
         let value_offset = head.len();
         EncodedLoadRequestTemplate { bytes: [head.as_bytes(), value].concat(), key_offset, value_offset }
     };
     (request("PUT", &ttl, value), request("GET", "", &[]))
+}
+
+/// `head` is that of a write's template, in which the key is the last header.
+pub(super) fn randomize_idempotency_key(head: &mut [u8]) {
+    let end = head.len() - "\r\n\r\n".len();
+    head[end - 2 * KEY_DIGITS..end].copy_from_slice([(); 2].map(|()| key_digits(rand::random())).as_flattened());
 }
 
 pub(super) fn check_response(
@@ -97,7 +105,7 @@ fn problem_code(body: &[u8]) -> String {
 }
 
 /// The failure's kind is the status, plus the problem code if there is one.
-pub(super) fn failure_from_status(response: &RawHttpResponse<'_>) -> LoadRequestFailure {
+pub(crate) fn failure_from_status(response: &RawHttpResponse<'_>) -> LoadRequestFailure {
     let problem = serde_json::from_slice::<serde_json::Value>(&response.body).unwrap_or_default();
     let text = |names: [&str; 3]| names.iter().find_map(|name| problem[name].as_str());
     let kind = format!("{} {}", response.status, text(["code", "", ""]).unwrap_or_default());

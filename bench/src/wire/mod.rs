@@ -44,6 +44,8 @@ pub(crate) struct LoadRequestOptions {
     pub(crate) ttl: Option<Duration>,
     /// The Redis write command used instead of SET, see [`redis::command_template`]. It must reply with a number.
     pub(crate) command: Option<&'static [&'static str]>,
+    /// Whether each write over HTTP has an idempotency key of its own.
+    pub(crate) has_idempotency_keys: bool,
     pub(crate) token: Option<Arc<str>>,
     /// How many replicas must have a write, by Redis's WAIT, until it counts as done.
     pub(crate) replicas: u32,
@@ -64,6 +66,7 @@ pub(crate) struct LoadRequestCodec {
     replicas: u64,
     /// Whether writes are another command than SET.
     has_command: bool,
+    has_idempotency_keys: bool,
     value: LoadValueTemplate,
 }
 
@@ -138,7 +141,7 @@ impl LoadRequestCodec {
         let value = LoadValueTemplate::new(shape.value_bytes, shape.protocol.is_etcd());
         let token = shape.token.as_deref();
         let (put, get) = match shape.protocol {
-            LoadProtocol::Http => http::put_and_get_templates(host, token, shape.ttl, &value.encoded),
+            LoadProtocol::Http => http::put_and_get_templates(host, shape, &value.encoded),
             LoadProtocol::Etcd | LoadProtocol::EtcdGrpc => etcd::put_and_get_templates(host, token, &value.encoded),
             LoadProtocol::Redis => redis::set_and_get_templates(shape.ttl, &value.encoded),
         };
@@ -156,6 +159,7 @@ impl LoadRequestCodec {
             wait,
             replicas,
             has_command: shape.command.is_some(),
+            has_idempotency_keys: shape.has_idempotency_keys && shape.protocol == LoadProtocol::Http,
             value,
         }
     }
@@ -170,6 +174,9 @@ impl LoadRequestCodec {
             request[template.key_offset..][..key.len()].copy_from_slice(&key);
         } else {
             request[template.key_offset..][..KEY_DIGITS].copy_from_slice(digits);
+        }
+        if writes && self.has_idempotency_keys {
+            http::randomize_idempotency_key(&mut request[..template.value_offset]);
         }
         if writes && template.value_offset < request.len() {
             // To add a member that is there already would be no write.
@@ -244,7 +251,16 @@ mod tests {
     fn test_codec(protocol: LoadProtocol, value_bytes: usize) -> LoadRequestCodec {
         let timeout = Duration::from_secs(1);
         let ttl = None;
-        let shape = LoadRequestOptions { protocol, value_bytes, ttl, command: None, token: None, replicas: 1, timeout };
+        let shape = LoadRequestOptions {
+            protocol,
+            value_bytes,
+            ttl,
+            command: None,
+            has_idempotency_keys: false,
+            token: None,
+            replicas: 1,
+            timeout,
+        };
         LoadRequestCodec::new(&shape, "h:1")
     }
 
@@ -321,6 +337,7 @@ mod tests {
         let (ttl, timeout) = (Some(Duration::from_secs(60)), Duration::from_secs(1));
         let shape = |protocol| LoadRequestOptions {
             command: None,
+            has_idempotency_keys: false,
             protocol,
             value_bytes: 1,
             ttl,

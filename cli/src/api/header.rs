@@ -30,6 +30,10 @@ pub const STALE_MS: &str = "steadfast-stale-ms";
 pub const EXISTED: &str = "steadfast-existed";
 /// How many items of a request about many keys failed.
 pub const BATCH_FAILED: &str = "steadfast-batch-failed";
+/// `NAME=TOKEN`: the grant of a lock that a write depends on.
+pub const FENCE: &str = "steadfast-fence";
+/// A write that is repeated with the same one takes effect once.
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// How a request finds the leader.
 pub const ROUTE: &str = "steadfast-route";
 /// How long an answer took.

@@ -20,7 +20,8 @@ const BASE64URL: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// What a path cannot hold as it is.
-const PATH_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+pub(super) const PATH_ESCAPE_SET: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
 /// Where the keys are.
 pub const PATH: &str = "/v1/kv";

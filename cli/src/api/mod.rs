@@ -23,6 +23,7 @@ pub mod prefix;
 pub mod problem;
 pub mod routing;
 pub mod schema;
+pub mod session;
 pub mod slot;
 pub mod ttl;
 pub mod txn;

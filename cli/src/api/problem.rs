@@ -24,6 +24,16 @@ pub mod code {
     pub const INIT_UNFINISHED: &str = "init-unfinished";
     /// The codes for something that does not exist.
     pub const NOT_FOUND: [&str; 4] = [KEY_NOT_FOUND, NO_SUCH_SHARD, NO_SUCH_NODE, NO_SUCH_OPERATION];
+    /// The session has ended, or never existed.
+    pub const NO_SUCH_SESSION: &str = "no-such-session";
+    /// Another session has the lock.
+    pub const LOCK_BUSY: &str = "lock-busy";
+    /// The session neither holds the lock nor waits for it.
+    pub const LOCK_NOT_HELD: &str = "lock-not-held";
+    /// The grant that a write depends on no longer holds.
+    pub const FENCED: &str = "fenced";
+    /// The codes with which a cluster refuses a write that it would take without its idempotency key.
+    pub const NO_IDEMPOTENCY: [&str; 3] = ["unknown-parameter", "old-release", "idempotency-full"];
     /// The condition of a write did not hold.
     pub const PRECONDITION_FAILED: &str = "precondition-failed";
     /// What is stored is no number that could be added to.

@@ -23,6 +23,15 @@ const KEY_PATHS: [&str; 10] = [
     bulk::IMPORT_PATH,
 ];
 
+/// Those of them that take a fence, a session and an idempotency key.
+const MODIFIABLE_PATHS: [&str; 5] = [key::PATH, incr::PATH, txn::PATH, command::PATH, many::BATCH_PATH];
+
+#[derive(Clone, Debug)]
+pub(super) struct IdempotencyKey {
+    pub(super) text: String,
+    pub(super) sequence: u64,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct ApiRequest {
     pub(super) method: Method,
@@ -39,6 +48,7 @@ pub(super) struct ApiRequest {
     pub(super) takes_timeout: bool,
     /// Whether it could change anything.
     pub(super) mutates: bool,
+    pub(super) idempotency_key: Option<IdempotencyKey>,
 }
 
 impl ApiRequest {
@@ -55,6 +65,7 @@ impl ApiRequest {
             default_timeout: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
             long_poll_wait: Duration::ZERO,
             takes_timeout: true,
+            idempotency_key: None,
         }
     }
 
@@ -88,6 +99,18 @@ impl ApiRequest {
     pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {
         self.headers.push((name, value.to_owned()));
         self
+    }
+
+    pub(super) fn with_idempotency_key(&self, key: IdempotencyKey) -> Self {
+        Self { idempotency_key: Some(key), ..self.clone() }
+    }
+
+    pub(super) fn takes_modifiers(&self) -> bool {
+        self.mutates && MODIFIABLE_PATHS.iter().any(|path| self.target.starts_with(path))
+    }
+
+    pub(super) fn is_batch(&self) -> bool {
+        self.target.starts_with(many::BATCH_PATH)
     }
 
     /// Whether the server takes a database as a parameter.

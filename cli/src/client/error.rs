@@ -107,9 +107,23 @@ impl ClientError {
         Self::NoAnswer { endpoint, why, mutates }
     }
 
+    /// Whether a node has answered with this [code].
+    pub fn has_code(&self, code: &str) -> bool {
+        matches!(self, Self::Problem { problem, .. } if problem.code == code)
+    }
+
+    /// Whether an idempotent request may succeed if it is sent again.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } | Self::NoAnswer { .. } => true,
+            Self::Problem { problem, .. } => [408, 429, 503, 504].contains(&problem.status),
+            Self::BadEndpoint { .. } | Self::Strange { .. } => false,
+        }
+    }
+
     /// Whether a change was rejected because its plan is outdated.
     pub fn is_of_old_plan(&self) -> bool {
-        matches!(self, Self::Problem { problem, .. } if problem.code == code::PLAN_OUTDATED)
+        self.has_code(code::PLAN_OUTDATED)
     }
 
     /// Returns what became of the request.

@@ -8,8 +8,8 @@
 //!   a write    a hedged probe of /readyz; then the write, to the node that responded
 //! ```
 //!
-//! So a write is sent once, to one node, and never to one that just timed out: only a write in
-//! flight when its node failed has an unknown outcome. A node that responded recently is not probed
+//! So a write goes to one node, and never to one that just timed out: only a write in flight when its
+//! node failed must be [repeated](super::idempotency). A node that responded recently is not probed
 //! again, and one that timed out is tried last for a while. A slow node that answers other calls is
 //! merely busy, and hedging would add load.
 
@@ -31,6 +31,19 @@ impl Client {
 
     /// Sends `call` to this node, or to another if that does not answer.
     pub(super) async fn send_preferring(
+        &self,
+        best: Option<String>,
+        call: &ApiRequest,
+        deadline: Instant,
+    ) -> Result<ApiResponse, ClientError> {
+        if call.takes_modifiers() {
+            Box::pin(self.send_write_once(best, call, deadline)).await
+        } else {
+            self.send_to_responsive_node(best, call, deadline).await
+        }
+    }
+
+    pub(super) async fn send_to_responsive_node(
         &self,
         best: Option<String>,
         call: &ApiRequest,

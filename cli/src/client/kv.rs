@@ -10,6 +10,7 @@ use super::answer::{header_number, header_text};
 use super::{ApiRequest, ApiResponse, Client, ClientError, append_query_parameter};
 use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::code;
+use crate::api::session::SequentialKey;
 use crate::api::ttl::Ttl;
 use crate::api::{header, key};
 
@@ -177,6 +178,20 @@ impl Client {
             expires_in_ms: response.expires_in_ms(),
             facts: Facts::from_headers(&response.headers),
         })
+    }
+
+    /// Stores `value` under `prefix` and 16 digits, which are greater than those of any sequential key before.
+    pub async fn put_sequential(
+        &self,
+        prefix: &[u8],
+        value: Bytes,
+        ttl: impl Into<Ttl>,
+    ) -> Result<SequentialKey, ClientError> {
+        let mut target = format!("{}?prefix64={}", key::PATH, key::to_key64(prefix));
+        if let Some(ttl) = ttl.into().text() {
+            append_query_parameter(&mut target, "ttl", &ttl);
+        }
+        self.send(ApiRequest { body: value, ..ApiRequest::new(Method::POST, target) }).await?.parse_json(true)
     }
 
     /// Removes `key`.

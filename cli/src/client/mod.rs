@@ -1,9 +1,8 @@
 //! The client: typed calls over HTTP.
 //!
-//! It knows several endpoints and [fails over](failover) between them. It never sends a write
-//! twice: the outcome of an unanswered write is unknown, and a retry might overwrite concurrent
-//! changes (decision 3). A redirect (307) is safe to follow, because the node that sends it has applied
-//! nothing.
+//! It knows several endpoints and [fails over](failover) between them. A write takes effect at
+//! most once: one that gets no answer is repeated only under an idempotency key (decision 39). A redirect
+//! (307) is safe to follow, because the node that sends it has applied nothing.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), steadfast_cli::client::ClientError> {
@@ -32,6 +31,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::api::header;
+use crate::api::session::Fence;
 
 mod answer;
 pub mod bulk;
@@ -45,13 +45,16 @@ pub mod error;
 mod failover;
 mod fan_out;
 mod health;
+mod idempotency;
 pub mod incr;
 pub mod kv;
 pub mod list;
+pub mod lock;
 pub mod many;
 pub mod membership;
 mod route;
 mod routing_table;
+pub mod session;
 pub mod tls;
 pub mod token;
 pub mod txn;
@@ -94,6 +97,13 @@ pub struct Client {
     timeout: Option<Duration>,
     /// The database of its keys. `None`: the server's default.
     db: Option<u8>,
+    fence: Option<Fence>,
+    /// The session that its writes' keys end with.
+    session: Option<u64>,
+    /// `None`: its writes take keys from the pool.
+    idempotency_key: Option<String>,
+    /// `None`: its writes have no keys, and are not repeated.
+    key_pool: Option<Arc<idempotency::IdempotencyKeyPool>>,
     /// Whether forwarding is disabled.
     direct: bool,
     /// `None`: requests go to the endpoints, which forward them.
@@ -135,7 +145,23 @@ impl Client {
         let health = Arc::default();
         let (direct, router, token, curl) = (false, None, None, None);
         let (encrypted, curl_options) = (uses_tls(&endpoints), tls.curl_options);
-        Self { http, endpoints, encrypted, curl_options, health, timeout, db: None, direct, router, token, curl }
+        Self {
+            http,
+            endpoints,
+            encrypted,
+            curl_options,
+            health,
+            timeout,
+            db: None,
+            fence: None,
+            session: None,
+            idempotency_key: None,
+            key_pool: Some(Arc::default()),
+            direct,
+            router,
+            token,
+            curl,
+        }
     }
 
     /// Returns a client whose key requests are never forwarded. A follower serves reads
@@ -151,6 +177,32 @@ impl Client {
     #[must_use]
     pub fn with_db(self, db: u8) -> Self {
         Self { db: Some(db), ..self }
+    }
+
+    /// Returns a client whose writes of keys fail with 412, and change nothing, unless this grant of a lock still holds.
+    /// Imports and deletions by prefix cannot be fenced, and are refused.
+    #[must_use]
+    pub fn with_fence(self, fence: Fence) -> Self {
+        Self { fence: Some(fence), ..self }
+    }
+
+    /// Returns a client whose writes make their keys ephemeral: they are deleted when this session ends.
+    #[must_use]
+    pub fn with_session(self, id: u64) -> Self {
+        Self { session: Some(id), ..self }
+    }
+
+    /// Returns a client for one write, which takes effect once even if another process repeats it with this key of
+    /// visible ASCII. Without this, the client uses keys of its own for its own repeats.
+    #[must_use]
+    pub fn with_idempotency_key(self, key: impl Into<String>) -> Self {
+        Self { idempotency_key: Some(key.into()), ..self }
+    }
+
+    /// Returns a client that uses no idempotency keys of its own, and so reports an unknown outcome at once.
+    #[must_use]
+    pub fn without_repeats(self) -> Self {
+        Self { key_pool: None, ..self }
     }
 
     /// Returns the client with this token on every request.
@@ -250,6 +302,21 @@ impl Client {
         if let Some(db) = self.db.filter(|_| call.takes_db()) {
             append_query_parameter(&mut url, "db", &db.to_string());
         }
+        if let Some(session) = self.session.filter(|_| call.takes_modifiers()) {
+            append_query_parameter(&mut url, "session", &session.to_string());
+        }
+        let fence = self.fence.as_ref().filter(|_| call.mutates && call.takes_db());
+        let fenced = fence.map(|fence| call.clone().with_header(header::FENCE, &fence.to_string()));
+        let call = fenced.as_ref().unwrap_or(call);
+        // Readiness probes are not the caller's requests.
+        if let Some(curl) = self.curl.as_ref().filter(|_| call.target != health::READY_PATH) {
+            let chosen = call.idempotency_key.as_ref().and(self.idempotency_key.as_ref());
+            let shown = chosen.map(|key| call.clone().with_header(header::IDEMPOTENCY_KEY, key));
+            curl.show_request(&url, shown.as_ref().unwrap_or(call));
+        }
+        if let Some(key) = &call.idempotency_key {
+            append_query_parameter(&mut url, "sequence", &key.sequence.to_string());
+        }
         let mut request = self.http.request(call.method.clone(), &url);
         for (name, value) in &call.headers {
             request = request.header(*name, value);
@@ -260,9 +327,8 @@ impl Client {
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.authorization_header());
         }
-        // Readiness probes are not the caller's requests.
-        if let Some(curl) = self.curl.as_ref().filter(|_| call.target != health::READY_PATH) {
-            curl.show_request(&url, call);
+        if let Some(key) = &call.idempotency_key {
+            request = request.header(header::IDEMPOTENCY_KEY, &key.text);
         }
         request.body(call.body.clone())
     }

@@ -36,6 +36,10 @@ pub enum CliError {
     /// The change would not be safe, or was not confirmed.
     #[error("nothing was started: {what}")]
     Refused { what: String, advice: String },
+    #[error("other sessions have the lock {name:?}, or are ahead in its queue")]
+    LockBusy { name: String },
+    #[error("the session has ended or could not be kept alive, so its lock or key may be gone")]
+    SessionLost,
     #[error("there is no shard s{shard}; the responding nodes know {}", known.join(", "))]
     NoSuchShard { shard: u32, known: Vec<String> },
 }
@@ -48,9 +52,9 @@ impl CliError {
     pub(super) fn exit_code(&self) -> Exit {
         match self {
             Self::Client(error) | Self::Import { error, .. } => error.exit(),
-            Self::PartlyDeleted { .. } => Exit::OutcomeUnknown,
+            Self::PartlyDeleted { .. } | Self::SessionLost => Exit::OutcomeUnknown,
             Self::TruncatedExport { .. } => Exit::Unexpected,
-            Self::Unchanged { .. } | Self::NotAppeared { .. } => Exit::WaitDeadline,
+            Self::Unchanged { .. } | Self::NotAppeared { .. } | Self::LockBusy { .. } => Exit::WaitDeadline,
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
             Self::NoShardsReported { .. } => Exit::Unavailable,
             Self::Refused { .. } => Exit::Refused,
@@ -75,6 +79,8 @@ impl CliError {
                 return format!("at least {deleted} keys were deleted, and others may remain");
             }
             (Self::TruncatedExport { state, .. }, _) => state,
+            (Self::LockBusy { .. }, _) => "the command was not run",
+            (Self::SessionLost, _) => "the command was stopped, and may have done part of its work",
             (_, Exit::OutcomeUnknown) => "unknown: it may have taken effect, or still may",
             (_, Exit::Unavailable) => "unchanged: nothing was applied; it is safe to try again",
             _ => "unchanged: nothing was applied",
@@ -94,7 +100,8 @@ impl CliError {
             Self::Usage { advice, .. } | Self::Refused { advice, .. } | Self::TruncatedExport { advice, .. } => advice,
             Self::Token(_) => "--token-file with a file that holds a user's token, or the cluster token",
             Self::Tls(_) => "--ca and --cert with PEM files, such as those from `steadfast certs`",
-            Self::NoShardsReported { .. } => "steadfast cluster status",
+            Self::LockBusy { .. } => "`steadfast lock NAME` shows who has it; without --wait there is no time limit",
+            Self::NoShardsReported { .. } | Self::SessionLost => "steadfast cluster status",
             Self::NoSuchShard { .. } => "steadfast shard list",
         }
         .to_owned()

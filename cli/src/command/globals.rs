@@ -7,10 +7,14 @@ use super::args::parse_timeout;
 use super::error::CliError;
 use super::stderr::print_stderr;
 use crate::api::DATABASES;
+use crate::api::session::Fence;
 use crate::client::tls::{CA_ENV, CERT_ENV, Tls};
 use crate::client::token::{TOKEN_FILE_ENV, Token};
 use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::output::style::OutputFormat;
+
+/// `steadfast lock` sets it for its command.
+pub(super) const FENCE_ENV: &str = "STEADFAST_FENCE";
 
 /// What every command of the client takes.
 #[derive(Clone, Debug, clap::Args)]
@@ -42,6 +46,18 @@ pub struct GlobalCliOptions {
     #[arg(long, value_name = "N", global = true, value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub db: Option<u8>,
 
+    /// Write keys only while this grant of a lock holds
+    #[arg(long, value_name = "NAME=TOKEN", global = true, env = FENCE_ENV, hide_env_values = true)]
+    pub fence: Option<Fence>,
+
+    /// Make the keys that it writes ephemeral: they are deleted when this session ends
+    #[arg(long, value_name = "ID", global = true)]
+    pub session: Option<u64>,
+
+    /// Let a write take effect once, however often it is run with this key
+    #[arg(long, value_name = "KEY", global = true, value_parser = parse_idempotency_key)]
+    pub idempotency_key: Option<String>,
+
     /// Also print each request as a curl command, with the token as `$(cat FILE)`
     #[arg(long, global = true)]
     pub show_curl: bool,
@@ -72,6 +88,15 @@ impl GlobalCliOptions {
         if let Some(db) = self.db {
             client = client.with_db(db);
         }
+        if let Some(fence) = &self.fence {
+            client = client.with_fence(fence.clone());
+        }
+        if let Some(session) = self.session {
+            client = client.with_session(session);
+        }
+        if let Some(key) = &self.idempotency_key {
+            client = client.with_idempotency_key(key);
+        }
         if self.show_curl {
             client = client.showing_curl(self.token_file.clone(), print_stderr);
         }
@@ -89,4 +114,9 @@ impl GlobalCliOptions {
         let endpoints = if is_usual { &usual[..] } else { &self.endpoints };
         Ok(Client::encrypted(endpoints, self.timeout, Tls::read(ca, cert)?)?)
     }
+}
+
+fn parse_idempotency_key(text: &str) -> Result<String, &'static str> {
+    let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+    is_valid.then(|| text.to_owned()).ok_or("use ASCII without spaces, such as a UUID")
 }

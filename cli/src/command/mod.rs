@@ -20,10 +20,14 @@ mod error;
 pub mod export;
 mod globals;
 mod import;
+mod lock;
 mod node;
 mod read;
+mod register;
+mod session;
 mod shard;
 mod stderr;
+mod supervise;
 mod text;
 pub mod tool;
 mod users;
@@ -102,6 +106,18 @@ pub enum CliCommand {
     /// Run any Redis data command
     #[command(name = "do", long_about = batch::DO_HELP)]
     Do(batch::RedisCommandCliArgs),
+    /// Run a command under a lock, or show who holds it
+    #[command(long_about = lock::LOCK_HELP)]
+    Lock(lock::LockCliArgs),
+    /// Run a command as the elected leader, or follow an election
+    #[command(long_about = lock::ELECT_HELP)]
+    Elect(lock::ElectCliArgs),
+    /// Store a key for as long as a command runs
+    #[command(long_about = register::HELP)]
+    Register(register::RegisterCliArgs),
+    /// Manage sessions
+    #[command(subcommand, long_about = session::HELP)]
+    Session(session::SessionSubcommand),
     /// Export keys as JSON lines
     #[command(long_about = export::HELP)]
     Export(export::ExportCliArgs),
@@ -146,6 +162,10 @@ impl CliCommand {
             Self::Txn(command) => command.run(&client).await,
             Self::Batch(command) => command.run(&client).await,
             Self::Do(command) => command.run(&client).await,
+            Self::Lock(command) => command.run(&client, globals).await,
+            Self::Elect(command) => command.run(&client, globals).await,
+            Self::Register(command) => command.run(&client, globals).await,
+            Self::Session(command) => command.run(&client).await,
             Self::Export(command) => command.run(&client, globals.db, globals.quiet).await,
             Self::Import(command) => command.run(&client, globals.quiet).await,
             Self::Version => {
@@ -159,6 +179,7 @@ impl CliCommand {
 
 pub fn report_result(result: Result<CliCommandResult, CliError>, globals: &GlobalCliOptions) -> ExitCode {
     let exit = match result {
+        Ok(CliCommandResult::CommandEnded { code }) => return code.into(),
         Ok(output) => print_output(&output, globals),
         Err(error) => {
             print_stderr(&error.to_text());

@@ -20,6 +20,7 @@ use crate::client::kv::Condition;
 use crate::client::{Client, incr};
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
+use crate::output::sessions::SessionOutput;
 
 pub(super) const PUT_HELP: &str = "\
 Stores a value under a key.
@@ -31,7 +32,8 @@ Examples:
   steadfast put note -- \"$text\"                     any text, taken literally
   date | steadfast put now -                        from standard input
   steadfast put session/7 alice --ttl 30m
-  steadfast put lock/a me --if-absent               only if the key does not exist
+  steadfast put owner/7 me --if-absent              only if the key does not exist
+  steadfast put queue/ job --sequential             under queue/ and a growing number
   steadfast put cart/42 @cart.json --if-etag 7      only if it is still version 7
 
 Prints the new version, for use with --if-etag. Exits with 4 if the condition failed, and 7 if the
@@ -58,6 +60,10 @@ pub struct PutCliArgs {
     /// Store only if the key has this version
     #[arg(long, value_name = "ETAG", value_parser = parse_etag)]
     if_etag: Option<String>,
+
+    /// Append a growing number to the key, and print the result
+    #[arg(long, conflicts_with_all = ["if_absent", "if_etag"])]
+    sequential: bool,
 }
 
 impl PutCliArgs {
@@ -68,6 +74,10 @@ impl PutCliArgs {
         } else {
             read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?
         };
+        if self.sequential {
+            let stored = client.put_sequential(&key, value, Ttl(self.ttl)).await?;
+            return Ok(CliCommandResult::Sessions(SessionOutput::Sequential(stored)));
+        }
         let condition = condition_from_flags(self.if_etag, self.if_absent);
         let stored = client.put(&key, value, Ttl(self.ttl), &condition).await?;
         Ok(CliCommandResult::Stored { key, stored })

@@ -27,6 +27,7 @@ mod json;
 pub(crate) mod membership;
 pub mod offline_export;
 pub(crate) mod report;
+pub(crate) mod sessions;
 pub(crate) mod skipped;
 pub mod style;
 mod table;
@@ -44,6 +45,9 @@ pub enum CliCommandResult {
     OfflineExport(OfflineExportSummary),
     Membership(MembershipCliOutput),
     Access(users::AclCliOutput),
+    Sessions(sessions::SessionOutput),
+    // A command that ran under a lock has printed its own results.
+    CommandEnded { code: u8 },
     Bootstrapped { answer: InitAnswer, count: usize },
     Eviction(Eviction),
     Namespaces(NamespacesView),
@@ -134,7 +138,9 @@ impl CliCommandResult {
 
     fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Read { read: Read { found: None, .. }, meta: false, .. } | Self::Streamed => Ok(()),
+            Self::Read { read: Read { found: None, .. }, meta: false, .. }
+            | Self::Streamed
+            | Self::CommandEnded { .. } => Ok(()),
             Self::Read { read, meta: true, .. } => writeln!(out, "{}", table::key_metadata_table(read)),
             Self::Read { read: Read { found: Some(found), .. }, .. } if style.is_terminal => {
                 let text = escape::escape_controls_keep_newlines(&found.value);
@@ -151,6 +157,7 @@ impl CliCommandResult {
             Self::Deleted { .. } => writeln!(out, "was not there"),
             Self::Keys(data) => data.write_table(style, out),
             Self::Access(access) => writeln!(out, "{}", access.to_table(style)),
+            Self::Sessions(sessions) => writeln!(out, "{}", sessions.to_table(style)),
             Self::OfflineExport(stopped) => stopped.write_table(style, out),
             Self::Membership(membership) => membership.write_table(style, out),
             Self::Bootstrapped { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
@@ -189,7 +196,8 @@ impl CliCommandResult {
             Self::Deleted { deleted, .. } => deleted.existed.to_string().into_bytes(),
             Self::Keys(data) => data.to_raw(),
             Self::Access(access) => access.to_raw().into_bytes(),
-            Self::Streamed => Vec::new(),
+            Self::Sessions(sessions) => sessions.to_raw().into_bytes(),
+            Self::Streamed | Self::CommandEnded { .. } => Vec::new(),
             Self::OfflineExport(stopped) => stopped.to_raw(),
             Self::Membership(membership) => membership.to_raw(),
             Self::Bootstrapped { answer, .. } => answer.cluster.clone().into_bytes(),
@@ -236,7 +244,8 @@ impl CliCommandResult {
             }
             Self::Keys(data) => data.to_json(),
             Self::Access(access) => access.to_json(),
-            Self::Streamed => json!(null),
+            Self::Sessions(sessions) => sessions.to_json(),
+            Self::Streamed | Self::CommandEnded { .. } => json!(null),
             Self::OfflineExport(stopped) => json!(stopped),
             Self::Membership(membership) => membership.to_json(),
             Self::Bootstrapped { answer, .. } => json!(answer),

@@ -16,6 +16,8 @@
 //!   queue          each item is delivered once and in order, unless a pop had an unknown outcome
 //!   txn            transactions on lists are strictly serializable
 //!     dependencies   a cycle of ww, wr, rw and real-time edges    O(n log n), decides
+//!   lock           one holder at a time, each with a greater token, and observers see that one
+//!   ephemeral      keys exist as long as their session, and vanish together
 //!   failover       a client of a surviving node learns the outcome of each write
 //!   replicas       those of a shard that applied the same entries have the same state
 //!   liveness       after the last heal, every shard serves again
@@ -34,6 +36,7 @@
 //! 4. *Before* refers to event indexes, which are unique, not to time stamps. Milliseconds are
 //!    compared only where a response reports them (staleness, log time).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -45,9 +48,11 @@ mod bank;
 mod counter;
 pub(crate) mod coverage;
 mod dependencies;
+mod ephemeral;
 mod failover;
 mod linearizable;
 mod lists;
+mod locks;
 mod op;
 mod set;
 mod shards;
@@ -129,6 +134,26 @@ impl CounterExample {
     }
 }
 
+/// Why some operations, as indexes into [`OperationHistory::operations`], cannot all be as they are.
+type Violation = (String, Vec<usize>);
+
+/// Checks the operations of these functions key by key. Returns the verdict and how many keys they have, if any.
+fn check_each_key(
+    history: &OperationHistory,
+    functions: &[JepsenOpFunction],
+    check: impl Fn(&[(usize, &JepsenClientOperation)]) -> Result<(), Violation>,
+) -> Option<(CheckerVerdict, usize)> {
+    let mut keys = BTreeMap::<_, Vec<_>>::new();
+    for (place, operation) in history.operations.iter().enumerate().filter(|(_, it)| functions.contains(&it.function)) {
+        keys.entry(operation.key).or_default().push((place, operation));
+    }
+    let verdict = match keys.values().try_for_each(|operations| check(operations)) {
+        Ok(()) => CheckerVerdict::Valid,
+        Err((why, places)) => CheckerVerdict::Invalid(CounterExample::new(history, why, places)),
+    };
+    (!keys.is_empty()).then_some((verdict, keys.len()))
+}
+
 /// Checker settings, stored beside the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -205,6 +230,8 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
     findings.extend(lists::check_append_lists(history));
     findings.extend(lists::check_queues(history));
     findings.extend(transactions::check_transactions(history));
+    findings.extend(locks::check_locks(history));
+    findings.extend(ephemeral::check_ephemeral_keys(history));
     findings.extend(settings.failover.then(|| failover::check_failovers(history)));
     findings.extend(check_replica_agreement(history));
     findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));

@@ -101,7 +101,10 @@ impl TestAllCliArgs {
 
     fn suite_context(&self, setup: ProbedHostAndServerBinary, quiet: bool) -> Result<JepsenSuiteContext, String> {
         let seed = self.seed.unwrap_or_else(|| match self.profile {
-            JepsenSuiteProfile::Ci | JepsenSuiteProfile::Cache | JepsenSuiteProfile::Lists => 1,
+            JepsenSuiteProfile::Ci
+            | JepsenSuiteProfile::Cache
+            | JepsenSuiteProfile::Lists
+            | JepsenSuiteProfile::Sessions => 1,
             JepsenSuiteProfile::Nightly => rand::random::<u32>().into(),
         });
         let folder = create_run_folder(self.dir.as_deref(), &self.profile_name(), seed)?;
@@ -109,9 +112,10 @@ impl TestAllCliArgs {
         let little =
             JepsenCoverageMinimums { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..JepsenCoverageMinimums::default() };
         let minima = match self.profile {
-            JepsenSuiteProfile::Ci | JepsenSuiteProfile::Cache | JepsenSuiteProfile::Lists => {
-                JepsenCoverageMinimums { ok_per_shard: 0, ..little }
-            }
+            JepsenSuiteProfile::Ci
+            | JepsenSuiteProfile::Cache
+            | JepsenSuiteProfile::Lists
+            | JepsenSuiteProfile::Sessions => JepsenCoverageMinimums { ok_per_shard: 0, ..little },
             JepsenSuiteProfile::Nightly => JepsenCoverageMinimums::default(),
         };
         if !quiet {
@@ -222,12 +226,14 @@ fn summarize_problems(findings: &[CheckerVerdictWithEvidence], outcome: &TestRun
 /// How much is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum JepsenSuiteProfile {
-    /// Every workload and every fault once, within six minutes on two cores
+    /// The main workloads and every fault once, within six minutes on two cores
     Ci,
     /// Eviction on nodes short of memory, within a minute
     Cache,
     /// Lists and queues, under kills, partitions and pauses
     Lists,
+    /// Locks, elections, ephemeral keys and repeated writes, under kills, partitions, pauses and wrong clocks
+    Sessions,
     /// Every workload under every fault, for hours
     Nightly,
 }
@@ -297,6 +303,11 @@ impl JepsenSuiteProfile {
                 JepsenScenario::new(WorkloadKind::Queue, &[Kill, Partition, Pause], 25),
                 JepsenScenario::new(WorkloadKind::Txn, &[Kill, Partition, Pause], 25),
             ],
+            Self::Sessions => {
+                [WorkloadKind::Lock, WorkloadKind::Election, WorkloadKind::Ephemeral, WorkloadKind::Retry]
+                    .map(|workload| JepsenScenario::new(workload, &[Kill, Partition, Pause, ClockJump], 40))
+                    .into()
+            }
             Self::Nightly => {
                 let under = |workload: &WorkloadKind| {
                     let workload = *workload;
@@ -313,7 +324,11 @@ impl JepsenSuiteProfile {
                     cells.push(JepsenScenario::new(workload, &[Membership, Kill, Partition], 90));
                     cells
                 };
-                WorkloadKind::value_variants().iter().flat_map(under).collect()
+                WorkloadKind::value_variants()
+                    .iter()
+                    .filter(|it| **it != WorkloadKind::UnfencedLock)
+                    .flat_map(under)
+                    .collect()
             }
         }
     }
@@ -441,8 +456,11 @@ mod tests {
             let cells = profile.scenarios();
             for workload in WorkloadKind::value_variants() {
                 // These have profiles of their own.
-                let is_elsewhere = profile == JepsenSuiteProfile::Ci
-                    && matches!(workload, WorkloadKind::Cache | WorkloadKind::Append | WorkloadKind::Queue);
+                let own = [JepsenSuiteProfile::Cache, JepsenSuiteProfile::Lists, JepsenSuiteProfile::Sessions];
+                let has_own = own.iter().flat_map(|it| it.scenarios()).any(|cell| cell.workload == *workload);
+                let is_elsewhere = profile == JepsenSuiteProfile::Ci && has_own && *workload != WorkloadKind::Txn
+                    // And this one must fail.
+                    || *workload == WorkloadKind::UnfencedLock;
                 let is_here = cells.iter().any(|cell| cell.workload == *workload);
                 assert!(is_here != is_elsewhere, "{workload:?}");
             }

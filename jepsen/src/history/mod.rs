@@ -257,6 +257,18 @@ pub enum JepsenOpFunction {
     Dequeue,
     /// Appends to lists and reads them, atomically. It has steps instead of a key.
     Txn,
+    /// Acquires a lock, its key, for a new session; the answer is the token and that session.
+    Acquire,
+    /// Releases the grant whose token is its value. It succeeds only if that still holds.
+    Release,
+    /// Reads the token and the session of a lock's holder; the value is null if there is none.
+    Observe,
+    /// Opens a session with a TTL, and stores as many ephemeral keys as its value says. Its key names them all.
+    Register,
+    /// Counts those keys, at one instant.
+    LookUp,
+    /// Closes their session. It succeeds also if that has expired.
+    Close,
     /// Injects a fault, until [`JepsenOpFunction::Heal`].
     Fault,
     /// Repairs what was broken.
@@ -272,7 +284,16 @@ impl JepsenOpFunction {
     pub fn returns_value(self) -> bool {
         matches!(
             self,
-            Self::Read | Self::ReadAll | Self::List | Self::Increment | Self::Count | Self::Range | Self::Dequeue
+            Self::Read
+                | Self::ReadAll
+                | Self::List
+                | Self::Increment
+                | Self::Count
+                | Self::Range
+                | Self::Dequeue
+                | Self::Acquire
+                | Self::Observe
+                | Self::LookUp
         )
     }
 
@@ -294,6 +315,12 @@ impl JepsenOpFunction {
             Self::Enqueue => "enqueue",
             Self::Dequeue => "dequeue",
             Self::Txn => "txn",
+            Self::Acquire => "acquire",
+            Self::Release => "release",
+            Self::Observe => "observe",
+            Self::Register => "register",
+            Self::LookUp => "look-up",
+            Self::Close => "close",
             Self::Fault => "fault",
             Self::Heal => "heal",
             Self::Compare => "compare",

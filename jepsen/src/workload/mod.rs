@@ -11,6 +11,11 @@
 //! | `append` | append to a few lists, and read them whole | each list is linearizable |
 //! | `queue` | push to a few lists and pop from them, mostly by blocking pops; at the end drain them | each item is delivered once and in order, unless a pop had an unknown outcome |
 //! | `txn` | append to lists of any shards and read them, in transactions, scripts and single commands | all of it is strictly serializable |
+//! | `retry` | as in `counter`, but repeat increments with their idempotency keys at other nodes | each increment is counted once, however often it was sent |
+//! | `lock` | read a counter and write it back under a lock, and now and then pause in between until the session has expired | no two hold a lock, and no fenced update is lost |
+//! | `unfenced-lock` | the same without fences | the same, which is false: it shows that the check can fail |
+//! | `election` | campaign, resign and look who leads | one leader at a time, each with a greater token |
+//! | `ephemeral` | store keys of several shards under a session, close it or let it expire, and read them at once | they exist as long as their session, and vanish together |
 //! | `set` | add elements, each a key of its own, and list them; at the end all through every node | an element that was acknowledged is in the set, one that certainly failed is not |
 //!
 //! Values come from one counter, so each identifies its write. Each client has one request in
@@ -19,6 +24,7 @@
 //!
 //! ```text
 //!   registers  single-key workloads                     bank, set, transactions   multi-key workloads
+//!   locks, ephemeral   workloads of sessions
 //!   session    one client: its routing, and what it records
 //!   connection HTTP requests and their outcomes         redis       the same for the Redis protocol
 //! ```
@@ -38,7 +44,9 @@ use crate::history::{HistoryRecorder, ReadMode};
 
 mod bank;
 mod connection;
+mod ephemeral;
 mod lists;
+mod locks;
 mod redis;
 mod registers;
 mod reply;
@@ -56,6 +64,10 @@ pub(crate) const CACHE_BYTES_MAX: u64 = 1 << 20;
 const CACHE_VALUE_BYTES: usize = 16 << 10;
 /// Keys in use: twice as many as fit in memory.
 const CACHE_KEYS: u32 = 128;
+/// The shortest that a session can have.
+const SESSION_TTL: Duration = Duration::from_secs(2);
+/// How long a client pauses for its session to expire, unless a failover extends that.
+const CLIENT_PAUSE: Duration = Duration::from_secs(3);
 /// Clients of a node that read in the end.
 const FINAL_READERS: usize = 8;
 
@@ -82,6 +94,16 @@ pub(crate) enum WorkloadKind {
     Queue,
     /// Transactions and scripts on lists of several shards.
     Txn,
+    /// Increments that are repeated with their idempotency keys.
+    Retry,
+    /// Fenced updates under locks, by clients that sometimes pause.
+    Lock,
+    /// The same without fences. It loses updates, so its verdict is `invalid`.
+    UnfencedLock,
+    /// Elections, and observers of their leaders.
+    Election,
+    /// Keys of several shards that end with their session.
+    Ephemeral,
 }
 
 /// What clients speak.
@@ -107,6 +129,11 @@ impl WorkloadKind {
             Self::Append => "append",
             Self::Queue => "queue",
             Self::Txn => "txn",
+            Self::Retry => "retry",
+            Self::Lock => "lock",
+            Self::UnfencedLock => "unfenced-lock",
+            Self::Election => "election",
+            Self::Ephemeral => "ephemeral",
         }
     }
 
@@ -122,8 +149,15 @@ impl WorkloadKind {
         if protocol == WorkloadProtocol::Http && self.default_protocol() == WorkloadProtocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
+        if protocol == WorkloadProtocol::Redis && (self == Self::Retry || self.uses_sessions()) {
+            return Some("its clients speak only HTTP");
+        }
         let needs_versions = matches!(self, Self::Ttl | Self::Cache) && protocol == WorkloadProtocol::Redis;
         needs_versions.then_some("it is checked by versions and log times, which answers over Redis do not name")
+    }
+
+    fn uses_sessions(self) -> bool {
+        matches!(self, Self::Lock | Self::UnfencedLock | Self::Election | Self::Ephemeral)
     }
 
     pub(crate) fn allows_eviction(self) -> bool {
@@ -148,7 +182,9 @@ impl WorkloadKind {
         let (count, operations) = match self {
             // Many clients for one key.
             Self::Cas => (shards, 1000),
-            Self::Counter | Self::Bank => (shards, 2000),
+            Self::Counter | Self::Retry | Self::Bank => (shards, 2000),
+            // Enough that others go on while a paused client holds one.
+            Self::Lock | Self::UnfencedLock | Self::Election => (shards.saturating_mul(2), 2000),
             // Each read puts a whole list into the history, and each unknown pop excuses a later loss in its queue.
             Self::Append | Self::Queue => (shards, 200),
             Self::Txn => (shards.saturating_add(2), 100),
@@ -156,7 +192,7 @@ impl WorkloadKind {
             Self::Ttl => (shards.saturating_mul(10), 150),
             Self::Register => (shards.saturating_mul(2), 1000),
             Self::Cache => (CACHE_KEYS, 1000),
-            Self::Set => (1, 1),
+            Self::Set | Self::Ephemeral => (1, 1),
         };
         // Without versions an order has to be searched for, which takes long where there is much to order.
         let is_searched = protocol == WorkloadProtocol::Redis && matches!(self, Self::Register | Self::Cas);
@@ -172,7 +208,11 @@ impl WorkloadKind {
                 Self::Bank => clients.spawn(bank::run_bank_client(session)),
                 Self::Txn => clients.spawn(transactions::run_transaction_client(session)),
                 Self::Append | Self::Queue => clients.spawn(lists::run_list_client(session, self)),
-                Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
+                Self::Lock | Self::UnfencedLock | Self::Election => {
+                    clients.spawn(locks::run_lock_client(session, self))
+                }
+                Self::Ephemeral => clients.spawn(ephemeral::run_ephemeral_client(session)),
+                Self::Register | Self::Cas | Self::Counter | Self::Retry | Self::Ttl | Self::Cache => {
                     clients.spawn(registers::run_register_client(session, registers::action_weights(self)))
                 }
             };
@@ -189,9 +229,12 @@ impl WorkloadKind {
     /// Reads every key through every node.
     pub(crate) async fn run_final_reads(self, shared: &Arc<WorkloadContext>) {
         match self {
-            Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
-                registers::read_all_registers(self, shared).await;
+            Self::Register | Self::Cas | Self::Ttl | Self::Cache => registers::read_all_registers(self, shared).await,
+            Self::Counter | Self::Retry | Self::Lock | Self::UnfencedLock => {
+                registers::read_all_registers(Self::Counter, shared).await;
             }
+            Self::Election => locks::observe_all(shared).await,
+            Self::Ephemeral => ephemeral::look_up_latest(shared).await,
             Self::Set => set::read_whole_set(shared).await,
             Self::Bank => bank::read_all_banks(shared).await,
             Self::Txn => transactions::read_all_lists(shared).await,
@@ -281,8 +324,8 @@ impl WorkloadContext {
         protocol: WorkloadProtocol,
         token: Option<Token>,
     ) -> Self {
-        let always_spans_shards =
-            protocol == WorkloadProtocol::Redis && matches!(workload, WorkloadKind::Bank | WorkloadKind::Txn);
+        let always_spans_shards = workload.uses_sessions()
+            || protocol == WorkloadProtocol::Redis && matches!(workload, WorkloadKind::Bank | WorkloadKind::Txn);
         Self { protocol, token, always_spans_shards, value_bytes: workload.value_bytes_min(), ..self }
     }
 
@@ -318,7 +361,8 @@ pub(crate) fn build_client(
     timeout: Option<Duration>,
     token: Option<&Token>,
 ) -> Result<Client, ClientError> {
-    let client = Client::new(endpoints, timeout)?;
+    // Repeats would hide what a node says of a write.
+    let client = Client::new(endpoints, timeout)?.without_repeats();
     Ok(token.map_or(client.clone(), |token| client.with_token(token.clone())))
 }
 

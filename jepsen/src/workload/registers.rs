@@ -1,4 +1,4 @@
-//! The single-key workloads: `register`, `cas`, `counter`, `ttl` and `cache`.
+//! The single-key workloads: `register`, `cas`, `counter`, `retry`, `ttl` and `cache`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +27,16 @@ pub(super) enum RegisterWorkloadOpKind {
     /// A compare-and-swap of what the client saw of the key last, old or not.
     CasLastSeen,
     Increment,
+    RepeatedIncrement,
     ReadCounter,
 }
 
 /// In percent.
 pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkloadOpKind, u32)] {
     use ReadMode::{Lease, Linearizable, Stale};
-    use RegisterWorkloadOpKind::{CasLastSeen, Delete, Increment, Read, ReadCounter, ReadThenCas, Write, WriteWithTtl};
+    use RegisterWorkloadOpKind::{
+        CasLastSeen, Delete, Increment, Read, ReadCounter, ReadThenCas, RepeatedIncrement, Write, WriteWithTtl,
+    };
     match workload {
         WorkloadKind::Register | WorkloadKind::Cache => &[
             (Read(Linearizable), 35),
@@ -48,6 +51,7 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
             &[(CasLastSeen, 60), (Read(Linearizable), 20), (Read(Lease), 6), (Read(Stale), 6), (Write, 4), (Delete, 4)]
         }
         WorkloadKind::Counter => &[(Increment, 70), (ReadCounter, 30)],
+        WorkloadKind::Retry => &[(RepeatedIncrement, 70), (ReadCounter, 30)],
         // Few writes: a key that is written all the time never expires.
         WorkloadKind::Ttl => &[
             (WriteWithTtl, 16),
@@ -57,7 +61,15 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
             (Read(Lease), 20),
             (Read(Stale), 20),
         ],
-        WorkloadKind::Set | WorkloadKind::Bank | WorkloadKind::Append | WorkloadKind::Queue | WorkloadKind::Txn => &[],
+        WorkloadKind::Set
+        | WorkloadKind::Bank
+        | WorkloadKind::Append
+        | WorkloadKind::Queue
+        | WorkloadKind::Txn
+        | WorkloadKind::Lock
+        | WorkloadKind::UnfencedLock
+        | WorkloadKind::Election
+        | WorkloadKind::Ephemeral => &[],
     }
 }
 
@@ -93,6 +105,10 @@ pub(super) async fn run_register_client(mut session: WorkloadClient, mix: &'stat
             },
             RegisterWorkloadOpKind::Increment => {
                 session.increment(&key).await;
+                continue;
+            }
+            RegisterWorkloadOpKind::RepeatedIncrement => {
+                session.increment_with_repeats(&key, value).await;
                 continue;
             }
             RegisterWorkloadOpKind::ReadCounter => session.read_counter(&key).await,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use steadfast_cli::client::Client;
 
 use crate::history::{
     Completion, HistoryEventPayload, HistoryEventType, HistoryValue, Invocation, JepsenOpFunction, PendingInvocation,
@@ -25,6 +26,8 @@ const SPANNING_TIMEOUT_FACTOR: u64 = 3;
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(10);
 /// One in this many requests for a non-member is really sent: it must serve nothing.
 const NON_MEMBER_ONE_IN: u32 = 50;
+/// One in this many increments with an idempotency key is repeated although it has succeeded.
+const NEEDLESS_REPEAT_ONE_IN: u32 = 5;
 /// Keys whose leader a client remembers.
 const CACHED_LEADERS_MAX: usize = 1000;
 
@@ -205,6 +208,32 @@ impl WorkloadClient {
         drop(self.complete_operation(begun, key, counted, true).await);
     }
 
+    /// Increments under an idempotency key, and repeats that at any node while its outcome is unknown. The history has all
+    /// attempts as one operation, with the last reply.
+    pub(super) async fn increment_with_repeats(&mut self, key: &str, number: u64) {
+        let call = self.build_invocation(JepsenOpFunction::Increment, key, HistoryEventPayload::default());
+        let (machine, begun) = self.pick_node_and_record_invoke(call);
+        let idempotency_key = format!("{}{number}", self.shared.prefix);
+        let attempt = |connection: &WorkloadConnection| {
+            let client = connection.http_client().clone().with_idempotency_key(&idempotency_key);
+            async move { WorkloadConnection::Http(client).increment(key).await }
+        };
+        let mut counted = attempt(&self.connections[machine]).await;
+        let mut repeats = match &counted {
+            Ok(_) => self.random.random_ratio(1, NEEDLESS_REPEAT_ONE_IN),
+            Err(failure) => failure.kind == HistoryEventType::Info,
+        };
+        while repeats && !self.shared.is_stopped() {
+            let machine = self.random.random_range(0..self.connections.len());
+            // That a repeat has failed says nothing of the first attempt.
+            match attempt(&self.connections[machine]).await {
+                Ok(reply) => (counted, repeats) = (Ok(reply), false),
+                Err(_) => tokio::time::sleep(REFUSAL_BACKOFF).await,
+            }
+        }
+        drop(self.complete_operation(begun, key, counted, true).await);
+    }
+
     pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
         let mode = ReadMode::Linearizable;
         let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
@@ -223,6 +252,32 @@ impl WorkloadClient {
     ) -> Invocation {
         let key = Some(key.to_owned()).filter(|key| !key.is_empty());
         Invocation { process: self.process, function, key, request }
+    }
+
+    /// Records an invocation, and returns the client of the node that it is to go to.
+    pub(super) fn begin_over_http(
+        &mut self,
+        function: JepsenOpFunction,
+        key: &str,
+        request: HistoryEventPayload,
+    ) -> (Client, PendingInvocation) {
+        let (machine, begun) = self.pick_node_and_record_invoke(self.build_invocation(function, key, request));
+        (self.connections[machine].http_client().clone(), begun)
+    }
+
+    /// Records a result that has only a value.
+    pub(super) async fn complete_with_value(
+        &mut self,
+        (begun, key): (PendingInvocation, &str),
+        result: Result<HistoryValue, WorkloadOpFailure>,
+        mutates: bool,
+    ) {
+        let shard = Some(self.shared.keys.shard_of_key(key));
+        let result = result.map(|value| {
+            let payload = HistoryEventPayload { value, shard, ..HistoryEventPayload::default() };
+            WorkloadOpSuccess { payload, ..WorkloadOpSuccess::default() }
+        });
+        drop(self.complete_operation(begun, key, result, mutates).await);
     }
 
     pub(super) fn connection(&mut self, machine: usize) -> &mut WorkloadConnection {

@@ -188,6 +188,35 @@ pub const ROUND_WAIT_DIVISOR: u32 = 2;
 pub const BUSY_REQUESTS_MIN: usize = 8;
 /// Most linearizable reads of a shard that wait for their confirmation.
 pub const READS_WAITING_MAX: usize = 8_192;
+/// A session must outlast a stall of its shard that is too short to count as an outage.
+pub const SESSION_TTL_MIN: Duration = Duration::from_secs(2);
+pub const SESSION_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often the leader looks for expired sessions, while there are sessions.
+pub const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Bytes of all sessions, and of their places in the queues of locks.
+pub const SESSION_TABLE_BYTES_MAX: u64 = 16 << 20;
+/// Most locks that a session holds or waits for.
+pub const SESSION_LOCKS_MAX: usize = 1_000;
+/// Most ephemeral keys of a session. One commit across shards deletes them all.
+pub const SESSION_KEYS_MAX: usize = 1_000;
+/// Digits that a sequential key ends with: enough for any number below 2^53.
+pub const SEQUENTIAL_SUFFIX_BYTES: usize = 16;
+pub const LOCK_NAME_BYTES_MAX: usize = 256;
+/// Most sessions that hold one lock at a time. They may all be granted it by one command.
+pub const LOCK_HOLDERS_MAX: u16 = 1_000;
+/// Most sessions, holders, waiters or names of locks in one reply.
+pub const SESSION_PAGE_ITEMS_MAX: usize = 100;
+
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+/// How long the reply to a write with an idempotency key is kept, unless that is set.
+pub const IDEMPOTENCY_TTL_DEFAULT: Duration = Duration::from_secs(10 * 60);
+/// The largest reply that is kept.
+pub const IDEMPOTENCY_REPLY_BYTES_MAX: usize = 64 << 10;
+/// Those replies may take 1/N as much as the data.
+pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
+/// What they may take on a node without a limit on its data.
+pub const IDEMPOTENCY_BYTES_DEFAULT: u64 = 256 << 20;
+
 /// Most requests at a node that wait for a key to change: each holds a connection, and others need some too.
 pub const KEY_WAITS_MAX: usize = 1_024;
 /// Longest lease for fetching a missing key.

@@ -8,7 +8,9 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch,
 };
+use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::NamespaceViolation;
+use steadfast_state::entry::session::SessionError;
 use steadfast_state::machine::meta::NodePhase;
 pub use steadfast_state::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
 
@@ -113,6 +115,11 @@ pub enum RequestRefusal {
     /// The write would exceed a limit of a namespace.
     #[error("{0}")]
     OverLimit(Box<NamespaceViolation>),
+    /// A session command failed, or a write's fence does not hold.
+    #[error("{0}")]
+    Session(SessionError),
+    #[error("{0}")]
+    Idempotency(IdempotencyError),
     #[error("{node} is stopping")]
     Stopping { node: NodeId },
     /// The replica stopped because it cannot trust its disk or its log.
@@ -171,6 +178,9 @@ pub enum UnknownOutcomeCause {
     /// The leader's replica halted while the write was in flight.
     #[error("shard {shard} halted before the write was confirmed: {why}")]
     Halted { shard: ShardId, why: String },
+    /// It repeats an idempotency key.
+    #[error("{}", IdempotencyError::ReplyNotKept)]
+    ReplyNotKept,
 }
 
 /// What a node knows of itself and its peers, without asking anyone.

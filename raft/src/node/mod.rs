@@ -72,6 +72,8 @@ pub struct NodeTuning {
     /// Bytes of state past which writes that grow it are refused. `None`: no limit.
     pub memory_bytes_max: Option<u64>,
     pub request_limits: RequestLimits,
+    /// How long the reply to a write with an idempotency key is kept.
+    pub idempotency_ttl: Duration,
     /// Reads or writes in one round from which the node batches more. Simulations, with few clients, lower it.
     pub busy_requests_min: usize,
 }
@@ -120,6 +122,7 @@ impl Default for NodeTuning {
             memory_bytes_max: None,
             busy_requests_min: steadfast_codec::limits::BUSY_REQUESTS_MIN,
             request_limits: RequestLimits::DEFAULT,
+            idempotency_ttl: steadfast_codec::limits::IDEMPOTENCY_TTL_DEFAULT,
         }
     }
 }

@@ -224,6 +224,7 @@ impl SharedReplicaState {
             self.waits.wake(&changes.keys);
             self.history.append_entry_events(committed.position().index, &changes.events);
         }
+        self.waits.wake(&changes.wakeups);
         let state = &content.state;
         let eviction = committed.command_batch().and_then(|entry| entry.eviction.as_ref());
         if let Some(eviction) = eviction.filter(|it| it.policy != EvictionPolicy::NoEviction) {

@@ -20,11 +20,10 @@ use steadfast_codec::types::{ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::key::exists::KEYVERSION;
-use steadfast_state::commands::script::NEEDS_OTHER_SHARDS;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::limit::REPLIES_TOO_LARGE;
+use steadfast_state::limit::{NEEDS_OTHER_SHARDS, REPLIES_TOO_LARGE};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -3,11 +3,12 @@
 use std::borrow::BorrowMut;
 
 use rand::RngExt as _;
-use steadfast_codec::types::{Database, Key, ReleaseVersion, ShardId};
+use steadfast_codec::types::{Database, Key, LeaderTerm, ReleaseVersion, ShardId};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands;
 use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage};
-use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::modifiers::IdempotencyError;
+use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Predicate, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::machine::meta::ClusterMap;
@@ -16,7 +17,9 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::pubsub::SubscriptionKind;
-use crate::node::api::{ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
+use crate::node::api::{
+    ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse, UnknownOutcomeCause,
+};
 use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
 use crate::sys::runtime;
@@ -55,6 +58,9 @@ impl Node {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.check_calls_supported(request.calls())?;
         }
+        if self.modifiers.is_some() || request.modifiers.is_some() {
+            Box::pin(self.add_modifiers(request, deadline)).await?;
+        }
         if request.has_extended_key() || request.is_transaction_across_slots() {
             Box::pin(self.check_release_0_3(deadline)).await?;
         }
@@ -82,7 +88,8 @@ impl Node {
                 }
             }
         }
-        let spans_shards = self.spans_shards(request.keys(), request.calls());
+        let spans_shards =
+            request.modifiers().needs_coordinator() || self.spans_shards(request.keys(), request.calls());
         let mut response = if spans_shards {
             Box::pin(self.write_across_shards(request, deadline)).await?
         } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
@@ -96,7 +103,24 @@ impl Node {
         if request.has_scripts() {
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
+        check_not_refused(&response.body)?;
+        if spans_shards && request.mode == SingleTxnOrBatchMode::Single {
+            self.restore_single_shard_response(request, &mut response);
+        }
         Ok(response)
+    }
+
+    /// Makes the response to a single command, which only its modifiers took across shards, that of its key's shard.
+    fn restore_single_shard_response(&self, request: &WriteRequest, response: &mut ShardResponse<WriteResult>) {
+        let header = &mut response.header;
+        header.shard = request.slot().and_then(self.slot_to_shard_fn()).unwrap_or(header.shard);
+        // Those were of the coordinator.
+        (header.leader, header.term) = (None, LeaderTerm::default());
+        if let WriteResult::Executed { results, .. } = &mut response.body
+            && let KeyCommandResult::OfShard { result, revision, log_time } = results[0].clone()
+        {
+            (results[0], header.applied, header.log_time) = (*result, revision, log_time);
+        }
     }
 
     pub(super) fn send_write<'a>(
@@ -185,6 +209,19 @@ impl Node {
             shards.retain(|shard| self.inner.replicas.get(*shard).is_some_and(led));
         }
         Ok(shards)
+    }
+}
+
+/// Turns what sessions or an idempotency key have refused into an error.
+pub(super) fn check_not_refused(result: &WriteResult) -> Result<(), RequestError> {
+    let WriteResult::Aborted { reason, .. } = *result else { return Ok(()) };
+    match reason {
+        AbortReason::Session(error) => Err(RequestError::NotApplied(RequestRefusal::Session(error))),
+        AbortReason::Idempotency(IdempotencyError::ReplyNotKept) => {
+            Err(RequestError::Unknown(UnknownOutcomeCause::ReplyNotKept))
+        }
+        AbortReason::Idempotency(error) => Err(RequestError::NotApplied(RequestRefusal::Idempotency(error))),
+        AbortReason::Increment(_) | AbortReason::WrongType | AbortReason::ReadTooLarge => Ok(()),
     }
 }
 

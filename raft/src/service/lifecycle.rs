@@ -77,7 +77,7 @@ impl Node {
         if inner.ctx.directory.member().is_some() {
             inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
         }
-        Ok(Self { inner, forwarding: ForwardingMode::default(), caller: None })
+        Ok(Self { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None })
     }
 
     /// Stops gracefully: hands over leadership and serves forwarded requests until `deadline`. A hung disk is not
@@ -246,6 +246,8 @@ impl NodeInner {
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
         self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));
         self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));
+        self.spawn(super::sessions::run_expiry_checks);
+        self.spawn(super::sessions::run_ephemeral_key_removal);
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {

@@ -13,9 +13,11 @@ pub(crate) mod dispatch;
 pub(crate) mod kv;
 pub mod large_replies;
 pub(crate) mod lifecycle;
+pub mod modifiers;
 pub mod pubsub;
 pub(crate) mod scan;
 pub(crate) mod scripts;
+pub mod sessions;
 pub(crate) mod settings;
 mod status;
 mod upload;
@@ -32,6 +34,7 @@ use tokio::sync::Semaphore;
 use self::cross_shard::KnownScripts;
 use self::large_replies::LargeReplyTurns;
 use self::lifecycle::WalWriterHandle;
+use self::modifiers::WriteModifiers;
 use self::pubsub::PubSubBroker;
 use self::scripts::ScriptCache;
 use self::views::CollectionViewStore;
@@ -55,6 +58,7 @@ pub struct Node {
     pub(crate) forwarding: ForwardingMode,
     /// The user that it acts for. `None`: an administrator, or the node itself.
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
+    pub(crate) modifiers: Option<Arc<WriteModifiers>>,
 }
 
 pub(crate) struct NodeInner {
@@ -80,6 +84,11 @@ impl Node {
     /// Returns a handle that uses `forwarding` for shards led by other nodes.
     pub fn with_forwarding(&self, forwarding: ForwardingMode) -> Self {
         Self { forwarding, ..self.clone() }
+    }
+
+    /// Returns a handle whose writes all have these modifiers.
+    pub fn with_modifiers(&self, modifiers: WriteModifiers) -> Self {
+        Self { modifiers: Some(modifiers.into()), ..self.clone() }
     }
 
     pub fn forwarding_mode(&self) -> ForwardingMode {

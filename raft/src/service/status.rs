@@ -193,8 +193,11 @@ impl Node {
     }
 
     pub fn memory_usage_by_part(&self) -> Vec<(&'static str, u64)> {
+        let shards = self.local_data_shards();
         vec![
             ("data", self.inner.replicas.state_bytes()),
+            ("sessions", shards.iter().map(|it| it.read_applied_state().state.sessions().bytes()).sum()),
+            ("idempotency", shards.iter().map(|it| it.read_applied_state().state.idempotency().bytes()).sum()),
             ("log", self.inner.ctx.directory.wal().stats().memory_bytes),
             ("events", self.inner.replicas.all().iter().map(Shard::watch_history_bytes).sum()),
         ]

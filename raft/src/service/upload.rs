@@ -112,7 +112,11 @@ impl Node {
         let RequestLimits { value_bytes_max, request_bytes_max, .. } = self.request_limits();
         let stored = request.all_commands().filter_map(|command| match command {
             KeyCommand::Put { value, .. } => Some(value),
-            KeyCommand::Get(_) | KeyCommand::Delete(_) | KeyCommand::Increment(_) | KeyCommand::Call(_) => None,
+            KeyCommand::Get(_)
+            | KeyCommand::Delete(_)
+            | KeyCommand::Increment(_)
+            | KeyCommand::Call(_)
+            | KeyCommand::Session(_) => None,
         });
         let compared = request.conditions.iter().filter_map(|condition| match &condition.predicate {
             Predicate::ValueIs(value) => Some(value),

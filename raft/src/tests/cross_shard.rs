@@ -35,7 +35,7 @@ async fn count(host: &SimHost, keys: &[&str]) -> Result<Vec<RedisReply>, Request
 }
 
 /// Bootstraps six shards, and returns a key of each.
-async fn bootstrap(hosts: &[SimHost]) -> [&'static str; 6] {
+pub(super) async fn bootstrap(hosts: &[SimHost]) -> [&'static str; 6] {
     hosts[0].bootstrap(&Vec::from_iter(0..hosts.len())).await.expect("all are free");
     while hosts.iter().any(|host| host.node.inner.ctx.routing_table().cluster_map().release() < ReleaseVersion::V0_3) {
         sleep(Duration::from_millis(50)).await;
@@ -46,11 +46,11 @@ async fn bootstrap(hosts: &[SimHost]) -> [&'static str; 6] {
     })
 }
 
-fn shard_of(hosts: &[SimHost], key: &str) -> ShardId {
+pub(super) fn shard_of(hosts: &[SimHost], key: &str) -> ShardId {
     hosts[0].node.slot_to_shard_fn()(Slot::for_key_bytes(key.as_bytes())).expect("the map is known")
 }
 
-fn leader_of(hosts: &[SimHost], shard: ShardId) -> usize {
+pub(super) fn leader_of(hosts: &[SimHost], shard: ShardId) -> usize {
     let leads = |host: &SimHost| host.node.inner.replicas.get(shard).is_some_and(|it| it.is_leader());
     hosts.iter().position(leads).expect("it has one")
 }
@@ -61,7 +61,7 @@ fn hosts_of(hosts: &[SimHost], shard: ShardId) -> Vec<usize> {
     (0..hosts.len()).filter(|host| has(hosts[*host].node.inner.ctx.node_id())).collect()
 }
 
-fn isolate(fabric: &SimNetwork, hosts: usize, host: usize) {
+pub(super) fn isolate(fabric: &SimNetwork, hosts: usize, host: usize) {
     (0..hosts).filter(|it| *it != host).for_each(|it| fabric.partition(&format!("m{host}"), &format!("m{it}")));
 }
 

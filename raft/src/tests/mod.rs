@@ -52,6 +52,7 @@ mod reads;
 mod replicas;
 mod reports;
 mod scripts;
+mod sessions;
 mod stale;
 mod uploads;
 

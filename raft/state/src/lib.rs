@@ -17,10 +17,12 @@ pub mod commands;
 pub mod context;
 pub mod entry;
 pub mod failure;
+pub mod idempotency;
 pub mod keyspace;
 pub mod limit;
 pub mod machine;
 pub mod permissions;
+pub mod sessions;
 pub mod values;
 
 /// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.

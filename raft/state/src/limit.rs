@@ -18,6 +18,11 @@ pub(crate) const STRING_REPLY_TOO_LARGE: Failure =
 pub const REPLIES_TOO_LARGE: Failure =
     Failure::from_static(FailureKind::Limit, "the answers are too large together; this command was not carried out");
 
+/// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
+pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the script needs more time");
+/// The only reply of a batch with a script that needs keys of other shards, or locked ones. Clients never see it.
+pub const NEEDS_OTHER_SHARDS: Failure = Failure::from_static(FailureKind::CrossSlot, "the script needs other shards");
+
 /// What the errors about the size of a reply say, in every release. Their kind does not travel between nodes.
 const TOO_LARGE_PHRASES: [&str; 3] =
     ["the answer would be too large", "are too large together", "the answer of the script is too large"];

@@ -112,6 +112,9 @@ impl CommandPermission {
     /// Reading whatever a key holds, as exports and lists with values do.
     pub const DUMP: Self = Self::new("DUMP", AclCategory::Keyspace, RequiredAccess::Read);
     const SELECT: Self = Self::new("SELECT", AclCategory::Connection, RequiredAccess::Login);
+    pub const LOCK: Self = Self::new("LOCK", AclCategory::Keyspace, RequiredAccess::Write);
+    pub const LOCKINFO: Self = Self::new("LOCKINFO", AclCategory::Keyspace, RequiredAccess::Read);
+    pub const FENCE: Self = Self::new("FENCE", AclCategory::Keyspace, RequiredAccess::Read);
     pub const PUBLISH: Self = Self::new("PUBLISH", AclCategory::PubSub, RequiredAccess::Channel);
     pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", AclCategory::PubSub, RequiredAccess::Channel);
     pub const WATCH: Self = Self::new("WATCH", AclCategory::Watch, RequiredAccess::Watch);
@@ -170,6 +173,10 @@ impl UserRights {
         let grants = self.0.iter();
         let grants = grants.filter(|it| permission.access == RequiredAccess::Watch || it.allows_command(permission));
         grants.flat_map(|grant| grant.allowed_prefixes(permission.access))
+    }
+
+    pub(crate) fn may_write_some_key(&self) -> bool {
+        self.0.iter().any(|grant| !grant.write.is_empty())
     }
 
     /// Checks a command on these keys or channels.

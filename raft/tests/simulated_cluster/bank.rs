@@ -178,6 +178,7 @@ fn result_to_outcome(result: &WriteResult, applied: u64) -> BankOutcome {
                 accounts.push(text.parse().expect("an account holds a number"));
             }
             KeyCommandResult::Output(_)
+            | KeyCommandResult::Session(_)
             | KeyCommandResult::OfShard { .. }
             | KeyCommandResult::Stored { .. }
             | KeyCommandResult::Deleted { .. } => {

@@ -1,4 +1,4 @@
-//! Streams of events: watches and subscriptions.
+//! Streams of events: watches, subscriptions and elections.
 //!
 //! A client of server-sent events never gets an error status for a transient failure.
 
@@ -6,12 +6,14 @@ use axum::extract::Request;
 use axum::response::Response;
 use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind};
 use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::session::{ObserveEvent, ObserveEventKind};
 use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 
 use self::stream::EventFraming;
 use super::route::HttpRoute;
 
 pub(super) mod channels;
+pub(super) mod leaders;
 pub(super) mod stream;
 pub(super) mod watch;
 
@@ -21,6 +23,7 @@ pub(super) enum SseRetryOnFailure {
     /// A watch, and the position that it asked for, if any.
     Watch(String),
     Subscription,
+    Election,
 }
 
 impl SseRetryOnFailure {
@@ -31,6 +34,7 @@ impl SseRetryOnFailure {
                 Some(Self::Watch(watch::requested_position(request.uri(), request.headers())))
             }
             "subscribe" if is_server_sent() => Some(Self::Subscription),
+            "observe" if is_server_sent() => Some(Self::Election),
             _ => None,
         }
     }
@@ -51,6 +55,7 @@ impl SseRetryOnFailure {
                 let kind = ChannelEventKind::End;
                 framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
             }
+            Self::Election => framing.encode(None, &ObserveEvent { kind: ObserveEventKind::End, leader: None, reason }),
         };
         Some(framing.stream_response(event.into()))
     }

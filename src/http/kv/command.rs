@@ -48,6 +48,8 @@ impl HttpCommandQueryParams {
             QueryParam::Db,
             QueryParam::MaxStaleness,
             QueryParam::MinRevision,
+            QueryParam::Sequence,
+            QueryParam::Session,
             QueryParam::Timeout,
         ];
         let query = QueryParams::parse(uri, &known)?;

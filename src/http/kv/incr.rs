@@ -37,7 +37,7 @@ impl IncrParams {
     pub(super) fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
         auth::check_origin(headers)?;
         let route = request::parse_route_header(headers)?;
-        let query = request::parse_query(uri, PATH, &[QueryParam::Timeout])?;
+        let query = request::parse_query(uri, PATH, &[QueryParam::Sequence, QueryParam::Session, QueryParam::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         let condition = condition::parse_put_precondition(headers)?;
         let key = request::key_from_target(uri, PATH, &query)?;

@@ -24,6 +24,7 @@ mod lease;
 pub(super) mod ops;
 mod request;
 mod response;
+pub(super) mod sequential;
 mod stream;
 mod txn;
 mod wait;
@@ -32,7 +33,7 @@ pub(super) use response::abort_problem;
 
 pub(super) use incr::write_and_get_ttl_if_bound_hit;
 use request::{KeyOperation, KeyRequestParams};
-pub(super) use request::{parse_consistency, parse_route_header, parse_ttl};
+pub(super) use request::{parse_consistency, parse_route_header, parse_ttl, parse_wait};
 
 /// Reads a key, or waits for it.
 pub(super) fn handle_get<'a>(

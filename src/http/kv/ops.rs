@@ -155,7 +155,7 @@ pub(in crate::http) fn to_op_result(result: &KeyCommandResult, header: &Response
         KeyCommandResult::OfShard { ref result, revision, log_time } => {
             to_op_result(result, &ResponseHeader { applied: revision, log_time, ..header.clone() })
         }
-        KeyCommandResult::Output(_) => unreachable!("no operation is a call"),
+        KeyCommandResult::Output(_) | KeyCommandResult::Session(_) => unreachable!("no operation has these"),
     }
 }
 

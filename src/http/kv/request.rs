@@ -92,7 +92,7 @@ pub(super) fn parse_get(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
     Ok(KeyRequestParams { operation, timeout, route })
 }
 
-fn parse_wait(text: &str, consistency: ReadConsistency) -> Result<Duration, Box<Problem>> {
+pub(in crate::http) fn parse_wait(text: &str, consistency: ReadConsistency) -> Result<Duration, Box<Problem>> {
     if consistency != ReadConsistency::Linearizable {
         return Err(bad_wait_error("only a linearizable read can wait".to_owned()));
     }
@@ -151,7 +151,11 @@ fn bad_lease_error(detail: String) -> Box<Problem> {
 pub(super) fn parse_put(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestParams, Box<Problem>> {
     let route = parse_route_header(headers)?;
     auth::check_origin(headers)?;
-    let query = parse_query(uri, key::PATH, &[QueryParam::Timeout, QueryParam::Ttl])?;
+    let query = parse_query(
+        uri,
+        key::PATH,
+        &[QueryParam::Sequence, QueryParam::Session, QueryParam::Timeout, QueryParam::Ttl],
+    )?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let ttl = query.get(QueryParam::Ttl).map(parse_ttl).transpose()?;
     let condition = condition::parse_put_precondition(headers)?;
@@ -162,7 +166,7 @@ pub(super) fn parse_put(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
 }
 
 /// Rejects a partial value, which would be stored as the whole (RFC 9110, section 14.5).
-fn reject_content_range(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+pub(super) fn reject_content_range(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(range) = headers.get(CONTENT_RANGE) else { return Ok(()) };
     let detail = format!("Content-Range: {range:?} marks the body as a partial value");
     Err(ErrorCode::PartOfAValue.with_detail(detail))
@@ -171,7 +175,7 @@ fn reject_content_range(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 pub(super) fn parse_delete(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestParams, Box<Problem>> {
     let route = parse_route_header(headers)?;
     auth::check_origin(headers)?;
-    let query = parse_query(uri, key::PATH, &[QueryParam::Timeout])?;
+    let query = parse_query(uri, key::PATH, &[QueryParam::Sequence, QueryParam::Session, QueryParam::Timeout])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let condition = condition::parse_delete_precondition(headers)?;
     let key = key_from_target(uri, key::PATH, &query)?;

@@ -157,7 +157,10 @@ pub(super) fn render_single_write_response(answer: &ShardResponse<WriteResult>, 
             let expires_in_ms = origin.expires_in(deadline).map(|ttl| ttl.0);
             increment_response(origin, &IncrAnswer { value, created, revision, expires_in_ms })
         }
-        KeyCommandResult::Found(_) | KeyCommandResult::Output(_) | KeyCommandResult::OfShard { .. } => {
+        KeyCommandResult::Found(_)
+        | KeyCommandResult::Output(_)
+        | KeyCommandResult::Session(_)
+        | KeyCommandResult::OfShard { .. } => {
             unreachable!("no single command has these")
         }
     }
@@ -239,6 +242,8 @@ fn render_shard_problem(problem: &Problem, origin: &ResponseHeader) -> Response 
 pub(in crate::http) fn abort_problem(reason: AbortReason, ends_in_ms: Option<u64>) -> Box<Problem> {
     match reason {
         AbortReason::Increment(error) => increment_problem(error, ends_in_ms),
+        AbortReason::Session(error) => problem::session_error_code(error).with_detail(error.to_string()),
+        AbortReason::Idempotency(error) => problem::idempotency_error_code(error).with_detail(error.to_string()),
         AbortReason::WrongType => problem::not_a_string_error(),
         AbortReason::ReadTooLarge => ErrorCode::AnswerTooLarge.with_hint(
             reason.to_string(),

@@ -45,7 +45,8 @@ impl TxnParams {
         auth::check_origin(headers)?;
         body::require_json_type(headers, EXAMPLE)?;
         let route = request::parse_route_header(headers)?;
-        let query = QueryParams::parse(uri, &[QueryParam::Db, QueryParam::Timeout])?;
+        let query =
+            QueryParams::parse(uri, &[QueryParam::Db, QueryParam::Sequence, QueryParam::Session, QueryParam::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         body::check_length_and_encoding(headers, BODY_BYTES_MAX)?;
         Ok(Self { db: query.db()?.unwrap_or_default(), timeout, route })

@@ -107,6 +107,14 @@ error_codes! {
     BadCursor = "bad-cursor", 400, "Invalid cursor",
         advice: "send the previous page's cursor unchanged, or start again",
         hint: "send the previous page's cursor unchanged, or start again without one";
+    /// `Steadfast-Fence` is malformed or repeated, or the route cannot honour it
+    BadFence = "bad-fence", 400, "The fence cannot be used",
+        advice: "send one `NAME=TOKEN`, with a write of keys, a transaction, a command or a batch",
+        hint: "send one Steadfast-Fence: NAME=TOKEN, to /v1/kv, /v1/incr, /v1/txn, /v1/command or /v1/batch";
+    /// `Idempotency-Key` is empty, too long or repeated, or `sequence` comes without it
+    BadIdempotencyKey = "bad-idempotency-key", 400, "The idempotency key cannot be used",
+        advice: "send one key of at most 255 bytes",
+        hint: "send one Idempotency-Key of at most 255 bytes, such as a UUID";
     /// the node list is invalid
     BadInit = "bad-init", 400, "Invalid node list",
         advice: "give one advertised address, or at least three distinct ones",
@@ -130,6 +138,10 @@ error_codes! {
         advice: "fix the line named in `detail`, and resume from there",
         hint: "a line is {\"key\": .., \"value\": ..}, as in an export; fix it, and resume from \
             this line with first_line";
+    /// a lock's name, mode or value is invalid, or its session is missing
+    BadLock = "bad-lock", 400, "The request for a lock cannot be used",
+        advice: "send a name of at most 256 bytes, a session, and `permits` or `shared` but not both",
+        hint: "POST /v1/locks/NAME?session=ID&wait=30s";
     /// the import is empty, or was exported by a newer version
     BadManifest = "bad-manifest", 400, "The body is not an importable export",
         advice: "send the output of `GET /v1/export`, or upgrade the nodes",
@@ -221,6 +233,10 @@ error_codes! {
         advice: "send it unencoded, or encode and decode it yourself",
         hint: "send the body unencoded; to store encoded bytes, omit Content-Encoding and decode \
             them yourself";
+    /// the grant named by `Steadfast-Fence` does not hold; nothing changed
+    Fenced = "fenced", 412, "The lock is no longer held",
+        advice: "stop the work, or acquire the lock again",
+        hint: "stop the work, or acquire the lock again and use its new token";
     /// the user has no permission for the command, key or channel
     Forbidden = "forbidden", 403, "Permission denied",
         advice: "`steadfast user list`, `steadfast role list`",
@@ -243,6 +259,14 @@ error_codes! {
     HeadTooLarge = "head-too-large", 431, "The headers are too large",
         advice: "send fewer; see `GET /v1/limits`",
         hint: "send fewer headers; cookies are not used";
+    /// the replies kept for idempotency keys are at their limit on this shard
+    IdempotencyFull = "idempotency-full", 507, "No room for another idempotency key",
+        advice: "wait for older ones to expire, or lower `idempotency_ttl_ms`",
+        hint: "wait for older keys to expire, send the request without one, or lower idempotency_ttl_ms";
+    /// the idempotency key was used for another request
+    IdempotencyKeyReused = "idempotency-key-reused", 422, "The idempotency key is in use",
+        advice: "use a new key for each request",
+        hint: "repeat the first request unchanged, or send this one with a new Idempotency-Key";
     /// the import stopped; only lines before the reported one were imported
     ImportStopped = "import-stopped", 409, "The import stopped partway",
         advice: "fix the cause, and resume from that line with `first_line`";
@@ -283,6 +307,18 @@ error_codes! {
     Lagging = "lagging", 409, "The node cannot lead the shard now",
         advice: "wait, then try again",
         hint: "wait until the node has caught up, then try again";
+    /// the lock was not granted in time; the session has left its queue
+    LockBusy = "lock-busy", 409, "The lock is taken",
+        advice: "repeat the request, with `wait`",
+        hint: "repeat the request with wait=30s; keep_place=true keeps the place in the queue";
+    /// the session holds or awaits the lock in another mode, or with another value
+    LockModeDiffers = "lock-mode-differs", 409, "The session has another claim on the lock",
+        advice: "release it first",
+        hint: "release the lock first, or repeat the first request unchanged";
+    /// the session neither holds nor awaits the lock
+    LockNotHeld = "lock-not-held", 409, "The session does not hold the lock",
+        advice: "see who does with `GET /v1/locks/NAME`",
+        hint: "GET /v1/locks/NAME shows who holds it";
     /// the log is full until a snapshot completes
     LogFull = "log-full", 503, "The log is full until a snapshot completes",
         advice: "check for a node that is down or has a slow disk",
@@ -334,6 +370,10 @@ error_codes! {
         advice: "see [HTTP](http.md)",
         hint: "keys are at /v1/kv/KEY; see also /v1/cluster, /v1/operations, /v1/routing, \
             /v1/limits, /v1/version, /openapi.json, /livez, /readyz, /metrics";
+    /// the session has ended, with its locks and ephemeral keys
+    NoSuchSession = "no-such-session", 404, "There is no such session",
+        advice: "stop the work that they protected, and open another",
+        hint: "its locks are released: stop the work that they protected, and open another session";
     /// the cluster, or this node, has no such shard
     NoSuchShard = "no-such-shard", 404, "There is no such shard here",
         advice: "`steadfast shard list`",
@@ -396,6 +436,10 @@ error_codes! {
     /// a value does not fit in the response
     ResponseFull = "response-full", 503, "The response is full",
         advice: "retry that key";
+    /// the cluster has too many sessions and waiters, or the session too many locks or keys
+    SessionsFull = "sessions-full", 507, "Sessions are at a limit",
+        advice: "close sessions, release locks or delete ephemeral keys",
+        hint: "close sessions, release locks or delete ephemeral keys; GET /v1/sessions lists the sessions";
     /// the snapshot failed
     SnapshotFailed = "snapshot-failed", 503, "No snapshot was taken",
         advice: "earlier snapshots are intact; check the node's disk",

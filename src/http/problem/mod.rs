@@ -23,7 +23,9 @@ use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{
     self, BootstrapError, LocalClusterStatus, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause,
 };
+use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::QuotaOrValueSizeLimit;
+use steadfast_state::entry::session::SessionError;
 
 pub(crate) use self::code::ErrorCode;
 
@@ -113,7 +115,7 @@ pub(super) fn request_error_to_problem(
                 UnknownOutcomeCause::Deadline { .. }
                 | UnknownOutcomeCause::LeaderChanged { .. }
                 | UnknownOutcomeCause::ConnectionLost { .. } => 504,
-                UnknownOutcomeCause::Halted { .. } => 500,
+                UnknownOutcomeCause::Halted { .. } | UnknownOutcomeCause::ReplyNotKept => 500,
             };
             Problem { status, ..*ErrorCode::OutcomeUnknown.with_detail(detail) }
         }
@@ -162,6 +164,8 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
             QuotaOrValueSizeLimit::Quota => ErrorCode::NamespaceFull,
             QuotaOrValueSizeLimit::ValueSize => ErrorCode::ValueTooLarge,
         },
+        RequestRefusal::Session(error) => session_error_code(*error),
+        RequestRefusal::Idempotency(error) => idempotency_error_code(*error),
         RequestRefusal::OldRelease => ErrorCode::OldRelease,
         RequestRefusal::Overloaded { .. } => ErrorCode::Overloaded,
         RequestRefusal::LogFull { .. } => ErrorCode::LogFull,
@@ -173,6 +177,26 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
         RequestRefusal::Halted { .. } => ErrorCode::Halted,
     };
     code.with_detail(detail)
+}
+
+pub(super) fn session_error_code(error: SessionError) -> ErrorCode {
+    match error {
+        SessionError::NoSession => ErrorCode::NoSuchSession,
+        SessionError::OtherUser => ErrorCode::Forbidden,
+        SessionError::NotQueued => ErrorCode::LockNotHeld,
+        SessionError::OtherClaim => ErrorCode::LockModeDiffers,
+        SessionError::TooManyLocks | SessionError::TooManyKeys | SessionError::TableFull => ErrorCode::SessionsFull,
+        SessionError::HasKeys | SessionError::NotExpired => unreachable!("the node acts on these"),
+        SessionError::Fenced => ErrorCode::Fenced,
+    }
+}
+
+pub(super) fn idempotency_error_code(error: IdempotencyError) -> ErrorCode {
+    match error {
+        IdempotencyError::KeyReused => ErrorCode::IdempotencyKeyReused,
+        IdempotencyError::TableFull => ErrorCode::IdempotencyFull,
+        IdempotencyError::ReplyNotKept => ErrorCode::OutcomeUnknown,
+    }
 }
 
 /// Returns the leader that a client could go to, as this node knows it.
@@ -195,6 +219,8 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
             | RequestRefusal::KeyFull { .. }
             | RequestRefusal::TooLarge { .. }
             | RequestRefusal::OverLimit(_)
+            | RequestRefusal::Session(_)
+            | RequestRefusal::Idempotency(_)
             | RequestRefusal::Stopping { .. } => None,
         },
         RequestError::Redirect(redirect) => Some(redirect.node).filter(|_| redirect.is_leader),
@@ -203,6 +229,7 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
             | UnknownOutcomeCause::LeaderChanged { shard }
             | UnknownOutcomeCause::Halted { shard, .. } => by_shard(shard),
             UnknownOutcomeCause::ConnectionLost { node } => Some(*node),
+            UnknownOutcomeCause::ReplyNotKept => None,
         },
     };
     node.map(|node| {
@@ -284,6 +311,8 @@ mod tests {
                 | RequestRefusal::KeyFull { .. }
                 | RequestRefusal::TooLarge { .. }
                 | RequestRefusal::OverLimit(_)
+                | RequestRefusal::Session(_)
+                | RequestRefusal::Idempotency(_)
                 | RequestRefusal::Stopping { .. }
                 | RequestRefusal::Halted { .. } => {}
             }
@@ -301,12 +330,14 @@ mod tests {
             (UnknownOutcomeCause::LeaderChanged { shard: SHARD }, 504),
             (UnknownOutcomeCause::ConnectionLost { node: NODE }, 504),
             (UnknownOutcomeCause::Halted { shard: SHARD, why: "its disk failed".to_owned() }, 500),
+            (UnknownOutcomeCause::ReplyNotKept, 500),
         ];
         for (unknown, _) in &all {
             match unknown {
                 UnknownOutcomeCause::Deadline { .. }
                 | UnknownOutcomeCause::LeaderChanged { .. }
                 | UnknownOutcomeCause::ConnectionLost { .. }
+                | UnknownOutcomeCause::ReplyNotKept
                 | UnknownOutcomeCause::Halted { .. } => {}
             }
         }

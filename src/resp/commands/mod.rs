@@ -12,9 +12,10 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};
 
 pub(super) use self::info::{is_memory_stats, memory_stats};
+pub(super) use self::sessions::add_modifier;
 use super::command::ConnectionCommandFlag::{
-    AllowedWhileSubscribed, Audit, DeferredInMulti, ExtraIsSyntaxError, FiltersByRights, ImmediateInMulti, Publishes,
-    RunsTransaction, Watches,
+    AllowedWhileSubscribed, Audit, Changes, DeferredInMulti, ExtraIsSyntaxError, FiltersByRights, ImmediateInMulti,
+    ModifiesTransaction, Publishes, RunsTransaction, Watches,
 };
 use super::command::ConnectionCommandHandler::{self, Async, Immediate, Subscription};
 use super::command::{ConnectionCommandTable, UNLIMITED_ARGS, declare_command};
@@ -33,6 +34,7 @@ mod pubsub;
 mod script;
 mod sentinel;
 mod server;
+mod sessions;
 mod tracking;
 mod transaction;
 
@@ -75,9 +77,13 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("", "Discards a transaction."),
     declare_command("ECHO", 1..=1, CONNECTION, &[DeferredInMulti], Immediate(client::ping))
         .doc("message", "Returns the message."),
+    declare_command("EPHEMERAL", 1..=1, TRANSACTION, &[DeferredInMulti, ModifiesTransaction], Immediate(sessions::modifier_without_multi))
+        .doc("session", "Inside MULTI: the keys that the transaction writes are deleted when this session ends."),
     declare_command("EXEC", 0..=0, TRANSACTION, &[ImmediateInMulti, RunsTransaction], Async(|it| Box::pin(transaction::handle_exec(it))))
         .with_reply_size_bound(|session| session.transaction.reply_bytes_max())
         .doc("", "Executes a transaction, unless a watched key has changed."),
+    declare_command("FENCE", 2..=2, TRANSACTION, &[DeferredInMulti, ModifiesTransaction], Immediate(sessions::modifier_without_multi))
+        .doc("lock token", "Inside MULTI: EXEC fails with FENCED, and changes nothing, unless this grant of a lock still holds."),
     declare_command("FLUSHALL", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHALL")], Async(|it| Box::pin(keyspace::flush(None, it))))
         .doc("[ASYNC|SYNC]", "Deletes the keys of all databases."),
     declare_command("FLUSHDB", 0..=UNLIMITED_ARGS, WRITE, &[Audit("FLUSHDB")], Async(|it| Box::pin(keyspace::flush(Some(it.session.db), it))))
@@ -87,6 +93,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("DELETE|DUMP|FLUSH|KILL|LIST|LOAD|RESTORE|STATS [...]", "Loads, lists and deletes function libraries, cluster-wide."),
     declare_command("HELLO", 0..=UNLIMITED_ARGS, NO_AUTH, &[ImmediateInMulti], Async(|it| Box::pin(client::hello(it))))
         .doc("[2|3 [AUTH username password] [SETNAME name]]", "Selects the protocol version."),
+    declare_command("IDEMPOTENT", 1..=1, TRANSACTION, &[DeferredInMulti, ModifiesTransaction], Immediate(sessions::modifier_without_multi))
+        .doc("idempotency-key", "Inside MULTI: the transaction takes effect once, and a repeat with this key gets the first reply."),
     declare_command("INFO", 0..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(|it| Ok(info::handle_info(&it.session.port, it.args))))
         .doc("[section ...]", "Returns node information in Redis format."),
     declare_command("KEYS", 1..=1, READ, &[FiltersByRights], Async(|it| Box::pin(keyspace::list_matching_keys(it))))
@@ -97,6 +105,12 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("LATENCY", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::LATENCY)
         .doc("DOCTOR|GRAPH|HISTOGRAM|HISTORY|LATEST|RESET [...]", "Reports latency spikes and per-command latency."),
+    declare_command("LOCK", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Async(|it| Box::pin(sessions::lock(it))))
+        .doc("lock session [SHARED|PERMITS count] [VALUE value] [WAIT milliseconds] [KEEPPLACE]",
+             "Acquires a lock. Returns its fencing token, nil if it is taken, or 0 if the session is still in its queue."),
+    declare_command("LOCKINFO", 1..=UNLIMITED_ARGS, READ, &[FiltersByRights], Async(|it| Box::pin(sessions::lock_info(it))))
+        .doc("lock [AFTER token] [WAIT milliseconds]",
+             "Returns a lock's holders and queue. It can wait until the first holder has another token."),
     declare_command("MODULE", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::MODULE)
         .doc("LIST [...]", "Returns no modules."),
@@ -142,6 +156,12 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .subcommands(sentinel::SUBCOMMANDS)
         .doc("CKQUORUM|GET-MASTER-ADDR-BY-NAME|MASTER|MASTERS|MYID|REPLICAS|SENTINELS|SLAVES [name]",
              "Names a live node to Sentinel clients, on the plain port."),
+    declare_command("SESSION", 1..=UNLIMITED_ARGS, CONNECTION, &[Changes], Immediate(introspection::help_or_unknown_subcommand))
+        .subcommands(sessions::SUBCOMMANDS)
+        .doc("CLOSE|INFO|KEEPALIVE|LIST|OPEN [...]", "Manages sessions, which hold locks and ephemeral keys. OPEN takes a TTL in milliseconds, and the others an id."),
+    declare_command("SETSEQ", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Async(|it| Box::pin(sessions::set_sequential(it))))
+        .doc("prefix value [EPHEMERAL session] [IDEMPOTENT idempotency-key]",
+             "Sets the key of this prefix and a number that is greater than any before, and returns that key."),
     declare_command("SLOWLOG", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::SLOWLOG)
         .doc("GET|LEN|RESET [count]", "Returns recent slow commands."),
@@ -158,6 +178,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[shardchannel ...]", "Unsubscribes from these shard channels, or all."),
     declare_command("TIME", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(server::time))
         .doc("", "Returns the node's time."),
+    declare_command("UNLOCK", 2..=2, WRITE, &[Changes, FiltersByRights], Async(|it| Box::pin(sessions::unlock(it))))
+        .doc("lock session", "Releases a lock, or leaves its queue."),
     declare_command("UNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[], unsubscribe_handler("unsubscribe", Channel))
         .doc("[channel ...]", "Unsubscribes from these channels, or all."),
     declare_command("UNWATCH", 0..=0, TRANSACTION, &[DeferredInMulti], Immediate(transaction::unwatch))

@@ -6,7 +6,7 @@ use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
 
-use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
+use crate::resp::command::{ConnectionCommandContext, ConnectionCommandFlag, RespHandlerResult};
 use crate::resp::publish::{PendingPublish, is_publish};
 use crate::resp::reply::report_reply;
 
@@ -55,6 +55,10 @@ pub(super) async fn handle_exec(
         if is_publish(&args) {
             published.push((position, PendingPublish::send(table, session, &args).await));
             replies.push(RedisReply::Nil);
+            continue;
+        }
+        if table.find_by_name(&args[0]).is_some_and(|it| it.has_flag(ConnectionCommandFlag::ModifiesTransaction)) {
+            replies.push(RedisReply::Done);
             continue;
         }
         // Rights may have changed since it was queued.

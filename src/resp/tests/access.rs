@@ -58,6 +58,7 @@ fn command_variants(permission: CommandPermission) -> Vec<(String, &'static str,
         "HELLO" => "2 AUTH reader reader",
         "RESET" | "DBSIZE" | "RANDOMKEY" => "",
         "SCAN" => "0 MATCH app:*",
+        "LOCK" | "UNLOCK" | "SETSEQ" => "app:k 1",
         _ => "app:k",
     };
     vec![(name.to_owned(), args, permission)]

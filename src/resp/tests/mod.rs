@@ -43,6 +43,7 @@ mod pipelines;
 mod pops;
 mod recent;
 mod scripts;
+mod sessions;
 mod tracking;
 mod transactions;
 

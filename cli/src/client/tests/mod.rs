@@ -16,6 +16,7 @@ use crate::exit::Exit;
 
 mod failover;
 mod fan_out;
+mod idempotency;
 mod route;
 mod version_0_1;
 
@@ -160,9 +161,9 @@ async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
 }
 
 #[tokio::test]
-async fn client_never_resends_a_write_that_was_sent() {
+async fn client_without_repeats_never_resends_a_write_that_was_sent() {
     let (silent, other) = (spawn_mock_node(SILENCE).await, spawn_mock_node(STORED).await);
-    let client = test_client(&[&silent.endpoint, &other.endpoint]);
+    let client = test_client(&[&silent.endpoint, &other.endpoint]).without_repeats();
     let error = put_test_key(&client).await;
     let error = error.expect_err("no answer");
     assert_eq!((error.outcome(), error.exit()), (Outcome::Unknown, Exit::OutcomeUnknown));
@@ -190,7 +191,7 @@ async fn client_follows_a_redirect_with_the_same_method_and_body() {
     let counts = [&follower, &leader, &other].map(|node| node.requests.load(Ordering::Relaxed));
     assert_eq!(counts, [1, 1, 0]);
     let (asked, sent) = (follower.last_request(), leader.last_request());
-    assert!(asked.starts_with("PUT /v1/kv/k HTTP/1.1\r\n") && asked.ends_with("\r\n\r\nv"));
+    assert!(asked.starts_with("PUT /v1/kv/k?sequence=1 HTTP/1.1\r\n") && asked.ends_with("\r\n\r\nv"));
     let line = |text: &str| text.lines().next().map(str::to_owned);
     assert_eq!(line(&asked), line(&sent));
     assert!(sent.ends_with("\r\n\r\nv"), "{sent}");
@@ -367,7 +368,7 @@ async fn client_sends_a_ttl_as_a_duration_string() {
         let ttl = Duration::from_micros(ttl);
         client.put(b"k", "v".into(), ttl, &Condition::Always).await.expect("it is stored");
         let heard = node.last_request();
-        assert!(heard.starts_with(&format!("PUT /v1/kv/k?ttl={asked} ")), "{heard}");
+        assert!(heard.starts_with(&format!("PUT /v1/kv/k?ttl={asked}&")), "{heard}");
     }
 }
 

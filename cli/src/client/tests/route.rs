@@ -103,9 +103,9 @@ async fn routing_client_requests_survive_a_dead_or_stopping_leader() {
 }
 
 #[tokio::test]
-async fn client_repeats_reads_but_no_write_that_may_be_applied() {
+async fn client_repeats_reads_but_no_write_without_an_idempotency_key() {
     let pair = spawn_node_pair(2, fixed_responder(STORED), fixed_responder(SILENCE)).await;
-    let error = put_test_key(&pair.client).await.expect_err("no answer");
+    let error = put_test_key(&pair.client.clone().without_repeats()).await.expect_err("no answer");
     assert_eq!(error.outcome(), Outcome::Unknown);
     assert_eq!((request_count(&pair.first), request_count(&pair.second)), (1, 1), "the table, and the write");
     let read = pair.client.get(b"k", Consistency::Linearizable).await.expect("the other node answers");

@@ -1,4 +1,4 @@
-//! Programs written for version 0.1 still compile and send the same requests.
+//! Programs written for version 0.1 still compile and send the same requests, but for their idempotency keys.
 
 #![expect(deprecated, reason = "that is what it is about")]
 
@@ -58,7 +58,7 @@ async fn client_code_for_0_1_compiles_and_sends_the_same_requests() {
     let node = super::spawn_mock_node(super::STORED).await;
     let client = super::test_client(&[&node.endpoint]);
     let stored = client.put(b"k", "v".into(), Some(90_000), &Condition::Always).await;
-    assert!(stored.is_ok() && node.last_request().starts_with("PUT /v1/kv/k?ttl=90s "));
+    assert!(stored.is_ok() && node.last_request().starts_with("PUT /v1/kv/k?ttl=90s&sequence=1 "));
 }
 
 #[expect(dead_code, reason = "it is compiled; today's examples are run")]

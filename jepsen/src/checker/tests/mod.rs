@@ -5,4 +5,5 @@ mod banks;
 mod histories;
 mod lists;
 mod registers;
+mod sessions;
 mod transactions;

@@ -59,7 +59,7 @@ enum ShardQuestion {
 }
 
 enum ShardAnswer {
-    Opened(Result<OpenedStage, Interruption>),
+    Opened(Box<Result<OpenedStage, Interruption>>),
     Sent(Option<Bytes>),
 }
 
@@ -77,7 +77,7 @@ impl ShardAccess for JobShardAccess {
 
     fn open(&mut self, shard: ShardId) -> Result<OpenedStage, Interruption> {
         self.opened.remove(&shard).unwrap_or_else(|| match self.caller.ask(ShardQuestion::Open(shard)) {
-            Some(ShardAnswer::Opened(opened)) => opened,
+            Some(ShardAnswer::Opened(opened)) => *opened,
             Some(ShardAnswer::Sent(_)) | None => Err(Interruption::StageLost),
         })
     }
@@ -115,7 +115,7 @@ impl<'a> BatchRun<'a> {
                 JobEvent::Done(ran) => return Some(ran),
                 JobEvent::Asked(ShardQuestion::Open(shard)) => {
                     let (_, held) = self.hold(shard).await;
-                    ShardAnswer::Opened(self.keep_ticket(shard, held))
+                    ShardAnswer::Opened(self.keep_ticket(shard, held).into())
                 }
                 JobEvent::Asked(ShardQuestion::Send(shard, request)) => {
                     coordinator.stats.remote_calls.inc();

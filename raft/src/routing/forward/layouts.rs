@@ -59,6 +59,8 @@ layout!(enum RequestRefusal, "refusal" {
     13 => KeyFull { node, bytes_max },
     14 => OverLimit(violation),
     15 => TooLarge { why: TruncatedU16Text },
+    16 => Session(error),
+    17 => Idempotency(error),
 } except Forbidden);
 layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies, 6 => Locks, 7 => Commits });
 
@@ -67,6 +69,7 @@ layout!(enum UnknownOutcomeCause, "doubt" {
     2 => LeaderChanged { shard },
     3 => ConnectionLost { node },
     4 => Halted { shard, why: TruncatedU16Text },
+    5 => ReplyNotKept,
 });
 
 /// A text truncated to fit a `u16` length, even inside a character.

@@ -205,8 +205,8 @@ impl BlockingCall {
     }
 }
 
-/// Whether a pop was certainly not applied and may succeed later, so a blocked client can retry.
-fn is_transient(error: &RequestError) -> bool {
+/// Whether a command was certainly not applied and may succeed later, so a blocked client can retry.
+pub(super) fn is_transient(error: &RequestError) -> bool {
     match error {
         RequestError::Unknown(_) | RequestError::Redirect(_) => false,
         RequestError::NotApplied(why) => match why {
@@ -225,6 +225,8 @@ fn is_transient(error: &RequestError) -> bool {
             | RequestRefusal::MemoryFull { .. }
             | RequestRefusal::KeyFull { .. }
             | RequestRefusal::TooLarge { .. }
+            | RequestRefusal::Session(_)
+            | RequestRefusal::Idempotency(_)
             | RequestRefusal::OverLimit(_) => false,
         },
     }

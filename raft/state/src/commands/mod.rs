@@ -286,6 +286,7 @@ operations![V0_2: [
     &stream::idempotent::XCFGSET,
     &script::KEYSPACE,
     &key::exists::KEYVERSION,
+    &string::rate_limit::RATELIMIT,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.

@@ -7,6 +7,7 @@ use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use crate::entry::session::{LockRequest, SessionOperation};
 use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
 impl CommandPermission {
@@ -44,13 +45,43 @@ impl UserRights {
         if let SingleTxnOrBatchMode::Transaction { .. } = request.mode {
             request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }
+        if let Some(fence) = &request.modifiers().fence {
+            self.check_access(&CommandPermission::FENCE, [fence.lock.as_str().as_bytes()])?;
+        }
         request.all_commands().try_for_each(|command| match command {
             KeyCommand::Get(key) => check(CommandPermission::GET, key),
             KeyCommand::Put { key, .. } => check(CommandPermission::SET, key),
             KeyCommand::Delete(key) => check(CommandPermission::DEL, key),
             KeyCommand::Increment(increment) => check(CommandPermission::INCRBY, &increment.key),
             KeyCommand::Call(call) => self.check_call(call),
+            KeyCommand::Session(command) => self.check_session_operation(&command.operation),
         })
+    }
+
+    /// Names of locks are checked as keys are. Whose session it is, the state machine checks.
+    fn check_session_operation(&self, operation: &SessionOperation) -> Result<(), AccessDenied> {
+        let (permission, lock) = match operation {
+            // Those who can write nothing could only fill the table.
+            SessionOperation::Open { .. } if !self.may_write_some_key() => {
+                return Err(AccessDenied::Command("SESSION"));
+            }
+            SessionOperation::Open { .. }
+            | SessionOperation::KeepAlive(_)
+            | SessionOperation::Close(_)
+            | SessionOperation::Inspect(_)
+            | SessionOperation::List { .. } => return Ok(()),
+            SessionOperation::Acquire { request: LockRequest { lock, .. }, .. }
+            | SessionOperation::Release { lock, .. }
+            | SessionOperation::StopWaiting { lock, .. }
+            | SessionOperation::InspectClaim { lock, .. } => (CommandPermission::LOCK, lock),
+            SessionOperation::InspectLock(lock) => (CommandPermission::LOCKINFO, lock),
+            SessionOperation::Expire(_)
+            | SessionOperation::CloseExpired(_)
+            | SessionOperation::SetKeys { .. }
+            | SessionOperation::ListKeys(_)
+            | SessionOperation::NextNumber => return Err(AccessDenied::Command("SESSION")),
+        };
+        self.check_access(&permission, [lock.as_str().as_bytes()])
     }
 }
 

@@ -12,6 +12,7 @@ use crate::entry::call::RedisCall;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
 use crate::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, UploadStep, WriteRequest};
+use crate::entry::session::{self, SessionError};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
@@ -19,7 +20,13 @@ use crate::limit;
 impl WriteRequest {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let tested = self.conditions.iter().map(|condition| condition.key.as_bytes());
-        tested.chain(self.all_commands().flat_map(KeyCommand::keys))
+        let sessions = self.modifiers().needs_sessions().then(|| session::routing_key().as_bytes());
+        tested.chain(self.all_commands().flat_map(KeyCommand::keys)).chain(sessions)
+    }
+
+    /// Returns the keys that it names and may change.
+    pub fn written_keys(&self) -> impl Iterator<Item = Key> {
+        self.all_commands().filter(|command| command.is_write()).flat_map(KeyCommand::stored_keys)
     }
 
     /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
@@ -47,6 +54,10 @@ impl WriteRequest {
             || matches!(self.upload_step(), Some(UploadStep::Commit { has_scripts: true }))
     }
 
+    pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
+        self.modifiers().fence.as_ref().is_none_or(|fence| keyspace.sessions.check_fence(fence).is_ok())
+    }
+
     pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {
         self.conditions.iter().all(|condition| condition.holds(keyspace))
     }
@@ -68,8 +79,13 @@ impl KeyCommand {
         self.key().cloned().into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::stored_keys))
     }
 
-    pub(super) fn is_write(&self) -> bool {
-        self.as_call().map_or(!matches!(self, Self::Get(_)), RedisCall::is_write)
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Get(_) => false,
+            Self::Put { .. } | Self::Delete(_) | Self::Increment(_) => true,
+            Self::Call(call) => call.is_write(),
+            Self::Session(command) => !command.operation.is_read_only(),
+        }
     }
 }
 
@@ -92,12 +108,15 @@ impl Condition {
     }
 }
 
-/// Runs a request whose keys the shard owns.
+/// Runs a request whose keys the shard owns. Its idempotency key is the caller's concern.
 pub(crate) fn execute(
     request: &WriteRequest,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
 ) -> Result<WriteResult, NamespaceViolation> {
+    if !request.fence_holds(keyspace) {
+        return Ok(WriteResult::refused(SessionError::Fenced));
+    }
     let succeeded = request.conditions_hold(keyspace);
     let commands = match &request.mode {
         _ if succeeded => &request.commands[..],
@@ -117,7 +136,7 @@ pub(crate) fn execute(
 /// one.
 fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<Key> {
     match commands {
-        [KeyCommand::Delete(_)] => Vec::new(),
+        [KeyCommand::Delete(_) | KeyCommand::Session(_)] => Vec::new(),
         _ => commands.iter().filter_map(KeyCommand::key).cloned().collect(),
     }
 }
@@ -131,7 +150,7 @@ fn run_commands(
 ) -> WriteResult {
     let aborts_at_limit = matches!(mode, SingleTxnOrBatchMode::Batch(options) if options.is_transaction);
     let may_abort = |command: &KeyCommand| match command {
-        KeyCommand::Get(_) | KeyCommand::Increment(_) => true,
+        KeyCommand::Get(_) | KeyCommand::Increment(_) | KeyCommand::Session(_) => true,
         KeyCommand::Put { .. } | KeyCommand::Delete(_) => false,
         KeyCommand::Call(_) => aborts_at_limit,
     };
@@ -195,6 +214,9 @@ fn run_command(
         KeyCommand::Delete(key) => KeyCommandResult::Deleted { existed: edit.set_event_name("DEL").remove(key) },
         KeyCommand::Increment(asked) => {
             KeyCommandResult::Incremented(apply_increment(edit.set_event_name("INCRBY"), asked)?)
+        }
+        KeyCommand::Session(command) => {
+            KeyCommandResult::Session(keyspace.run_session_command(command, changes)?.into())
         }
         KeyCommand::Call(call) => {
             let output = run_call(call, keyspace, changes, *context);

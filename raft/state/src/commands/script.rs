@@ -35,6 +35,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::limit;
+use crate::limit::{NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission};
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
@@ -71,10 +72,6 @@ pub const FCALL_RO: CommandSpec =
 pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
 /// Its error for a request to kill a script: each ends by itself, soon.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
-/// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
-pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the script needs more time");
-/// The only reply of a batch with a script that needs keys of other shards, or locked ones. Clients never see it.
-pub const NEEDS_OTHER_SHARDS: Failure = Failure::from_static(FailureKind::CrossSlot, "the script needs other shards");
 
 const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
 const SEVERAL_SHARDS: Failure = Failure::from_static(

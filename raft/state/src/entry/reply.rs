@@ -5,7 +5,9 @@ use steadfast_codec::types::{LogTime, Revision, SlotMapEpoch, Value};
 
 use super::call::RedisReply;
 use super::increment::{IncrementError, IncrementResult};
+use super::modifiers::IdempotencyError;
 use super::namespace::NamespaceViolation;
+use super::session::{SessionError, SessionResult};
 
 /// The reply to one command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +97,7 @@ pub enum KeyCommandResult {
     Incremented(IncrementResult),
     /// The reply of a call.
     Output(RedisReply),
+    Session(Box<SessionResult>),
     /// In a transaction across shards: a result, and the revision and time that its own shard had after it.
     OfShard {
         result: Box<Self>,
@@ -124,9 +127,19 @@ pub enum AbortReason {
     /// The values that were found are too large together.
     #[error("the values that it finds are too large together")]
     ReadTooLarge,
+    /// A session command failed, or the request's fence does not hold.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    #[error(transparent)]
+    Idempotency(#[from] IdempotencyError),
 }
 
 impl WriteResult {
+    /// Returns that of a request that its modifiers refuse.
+    pub(crate) fn refused(reason: impl Into<AbortReason>) -> Self {
+        Self::Aborted { succeeded: false, index: 0, reason: reason.into() }
+    }
+
     /// Returns that of a single command or a batch that ran.
     pub fn executed(results: impl IntoIterator<Item = KeyCommandResult>) -> Self {
         Self::Executed { succeeded: true, changed: false, results: results.into_iter().collect() }
@@ -142,6 +155,7 @@ impl WriteResult {
         fn heap_bytes(result: &KeyCommandResult) -> usize {
             match result {
                 KeyCommandResult::Output(reply) => reply.approx_bytes(),
+                KeyCommandResult::Session(result) => result.approx_bytes(),
                 KeyCommandResult::Found(found) => found.as_ref().map_or(0, |it| it.value.as_bytes().len()),
                 KeyCommandResult::OfShard { result, .. } => size_of::<KeyCommandResult>() + heap_bytes(result),
                 KeyCommandResult::Stored { .. }

@@ -15,11 +15,12 @@ use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot, TtlMs, Value};
 use super::access::UserRights;
 use super::call::{RedisCall, ScriptTimeLimit};
 use super::increment::IncrementCommand;
+use super::modifiers::RequestModifiers;
+use super::session::{self, SessionCommand};
 
 /// Commands that run in order and without interleaving if all conditions hold.
 ///
-/// What concerns a request as a whole, such as a session, belongs here beside its conditions:
-/// [`super::codec`] says where it goes in the log.
+/// What concerns a request as a whole, such as a fence, belongs in its modifiers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {
     /// Evaluated in apply, before any command.
@@ -30,6 +31,7 @@ pub struct WriteRequest {
     pub mode: SingleTxnOrBatchMode,
     /// Set if it is a step of the upload of a larger request. It then has no conditions or commands.
     pub upload: Option<Box<(Upload, UploadStep)>>,
+    pub modifiers: Option<Box<RequestModifiers>>,
 }
 
 /// The rules that a request runs by. The constructors of [`WriteRequest`] say which commands each takes.
@@ -95,6 +97,8 @@ pub enum KeyCommand {
     Increment(Box<IncrementCommand>),
     /// Runs an operation of [`crate::commands`].
     Call(RedisCall),
+    /// Runs on [sessions](crate::sessions), as the only command of a transaction. Since 0.3.
+    Session(Box<SessionCommand>),
 }
 
 /// What must hold for a key.
@@ -168,7 +172,11 @@ impl WriteRequest {
         read_bytes_max: u32,
     ) -> Self {
         let mode = SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max };
-        Self { conditions, commands: then.into(), mode, upload: None }
+        Self { conditions, commands: then.into(), mode, upload: None, modifiers: None }
+    }
+
+    pub fn session(command: SessionCommand) -> Self {
+        Self::transaction(Vec::new(), vec![KeyCommand::Session(command.into())], Vec::new(), 0)
     }
 
     /// Returns a batch. Each condition is [`Predicate::Unchanged`].
@@ -178,7 +186,12 @@ impl WriteRequest {
         options: BatchExecutionContext,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
-        Self { conditions, commands, mode: SingleTxnOrBatchMode::Batch(options), upload: None }
+        Self { conditions, commands, mode: SingleTxnOrBatchMode::Batch(options), upload: None, modifiers: None }
+    }
+
+    pub fn modifiers(&self) -> &RequestModifiers {
+        const NONE: &RequestModifiers = &RequestModifiers::NONE;
+        self.modifiers.as_deref().unwrap_or(NONE)
     }
 
     /// Returns its options, if it is a batch.
@@ -234,14 +247,21 @@ impl WriteRequest {
             return !matches!(step, UploadStep::Commit { .. });
         }
         matches!(self.mode, SingleTxnOrBatchMode::Transaction { .. })
-            && self.all_commands().all(|command| matches!(command, KeyCommand::Get(_)))
+            && !self.all_commands().any(KeyCommand::is_write)
+            && self.modifiers().idempotency.is_none()
     }
 }
 
 /// A put, delete or increment without a condition.
 impl From<KeyCommand> for WriteRequest {
     fn from(command: KeyCommand) -> Self {
-        Self { conditions: Vec::new(), commands: smallvec![command], mode: SingleTxnOrBatchMode::Single, upload: None }
+        Self {
+            conditions: Vec::new(),
+            commands: smallvec![command],
+            mode: SingleTxnOrBatchMode::Single,
+            upload: None,
+            modifiers: None,
+        }
     }
 }
 
@@ -251,6 +271,7 @@ impl KeyCommand {
         match self {
             Self::Get(key) | Self::Put { key, .. } | Self::Delete(key) => Some(key),
             Self::Increment(increment) => Some(&increment.key),
+            Self::Session(_) => Some(session::routing_key()),
             Self::Call(_) => None,
         }
     }

@@ -71,8 +71,12 @@ impl SlotSet {
     pub const ALL: Self = Self { has_all: true, listed: BTreeSet::new() };
 
     pub fn insert_key(&mut self, name: &[u8]) {
+        self.insert(Slot::for_key_bytes(name));
+    }
+
+    pub(crate) fn insert(&mut self, slot: Slot) {
         if !self.has_all {
-            self.listed.insert(Slot::for_key_bytes(name));
+            self.listed.insert(slot);
         }
     }
 

@@ -40,6 +40,12 @@ impl Upload {
     }
 
     pub(super) fn request(self, step: UploadStep, mode: SingleTxnOrBatchMode) -> WriteRequest {
-        WriteRequest { conditions: Vec::new(), commands: SmallVec::new(), mode, upload: Some(Box::new((self, step))) }
+        WriteRequest {
+            conditions: Vec::new(),
+            commands: SmallVec::new(),
+            mode,
+            upload: Some(Box::new((self, step))),
+            modifiers: None,
+        }
     }
 }

@@ -23,6 +23,8 @@ pub const DB_SUFFIX: &[u8] = b"__:";
 
 /// The operation of events that the expiry of hash fields causes.
 pub const FIELD_EXPIRY: &str = "HEXPIRED";
+/// The operation that deletes the ephemeral keys of a session.
+pub const SESSION_END: &str = "SESSIONEND";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {

@@ -30,6 +30,8 @@ use self::usage::KeyTotals;
 use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
+use crate::idempotency::IdempotencyTable;
+use crate::sessions::SessionTable;
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::hash::Hash;
 use crate::values::map::ORDERED_NAMES_MAX;
@@ -46,6 +48,7 @@ pub mod quota;
 pub mod removals;
 pub mod sketch;
 pub mod stored;
+mod tables;
 pub mod tree;
 pub mod undo;
 pub mod usage;
@@ -79,6 +82,8 @@ pub struct AppliedKeyChanges {
     pub evicted: u64,
     /// Whether it removed keys that `keys` and `events` do not list.
     pub is_incomplete: bool,
+    /// Keys that hold nothing, and whose waiters are to be woken: those of sessions and locks.
+    pub wakeups: Vec<Key>,
 }
 
 impl AppliedKeyChanges {
@@ -119,6 +124,9 @@ pub struct Keyspace {
     /// See [`locks`].
     prepared: Option<Arc<PartHeader>>,
     is_replaying: bool,
+    /// Empty except in one shard.
+    pub(crate) sessions: SessionTable,
+    pub(crate) idempotency: IdempotencyTable,
 }
 
 impl Keyspace {
@@ -298,6 +306,7 @@ impl Keyspace {
     /// key, and as many expired fields. It stops at a locked key.
     pub fn advance_time_and_expire_keys(&mut self, now: LogTime, count_max: u32, changes: &mut AppliedKeyChanges) {
         self.now = self.now.max(now);
+        self.idempotency.remove_expired(self.now);
         for _ in 0..count_max {
             match self.deadlines.first() {
                 Some(stored) if !stored.exists_at(self.now) && !self.is_locked(stored.key()) => {

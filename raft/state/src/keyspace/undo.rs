@@ -10,13 +10,16 @@ use steadfast_codec::types::{Key, Revision};
 
 use super::removals::RemovedKeyTable;
 use super::{AppliedKeyChanges, Keyspace};
+use crate::idempotency::IdempotencyTable;
 use crate::keyspace::stored::StoredKeyValue;
+use crate::sessions::SessionTable;
 
 #[derive(Debug)]
 pub struct UndoLog {
     pub(super) stored: BTreeMap<Box<[u8]>, Option<StoredKeyValue>>,
     /// The keyspace before the first flush. `stored` then has only what was written before that.
     unflushed: Option<Box<Keyspace>>,
+    tables: Option<Box<(SessionTable, IdempotencyTable)>>,
     applied: Revision,
     removals: RemovedKeyTable,
 }
@@ -38,6 +41,13 @@ impl UndoLog {
         }
     }
 
+    /// Saves what the shard keeps beside its keys.
+    pub(crate) fn save_tables(&mut self, keyspace: &Keyspace) {
+        if self.unflushed.is_none() {
+            self.tables.get_or_insert_with(|| (keyspace.sessions.clone(), keyspace.idempotency.clone()).into());
+        }
+    }
+
     /// Saves what all keys hold.
     pub(crate) fn save_all(&mut self, keyspace: &Keyspace) {
         self.unflushed.get_or_insert_with(|| keyspace.clone().into());
@@ -49,6 +59,7 @@ impl UndoLog {
             return;
         }
         self.unflushed = later.unflushed;
+        self.tables = self.tables.take().or(later.tables);
         for (key, before) in later.stored {
             self.stored.entry(key).or_insert(before);
         }
@@ -57,14 +68,21 @@ impl UndoLog {
 
 impl Keyspace {
     pub(crate) fn begin_undo_log(&self) -> UndoLog {
-        UndoLog { stored: BTreeMap::new(), unflushed: None, applied: self.applied, removals: self.removals.clone() }
+        UndoLog {
+            stored: BTreeMap::new(),
+            unflushed: None,
+            tables: None,
+            applied: self.applied,
+            removals: self.removals.clone(),
+        }
     }
 
     /// Begins a savepoint in an entry with these changes so far.
     pub fn savepoint(&self, changes: &AppliedKeyChanges) -> Savepoint {
         // All fields are named: whatever a write records there must be undone with it. Only a deletion by prefix leaves
-        // them incomplete, and that is never undone.
-        let AppliedKeyChanges { keys, events, to_free: _, expired: _, evicted: _, is_incomplete: _ } = changes;
+        // them incomplete, and only a session command has wake-ups: neither is ever undone.
+        let AppliedKeyChanges { keys, events, to_free: _, expired: _, evicted: _, is_incomplete: _, wakeups: _ } =
+            changes;
         Savepoint { undo: self.begin_undo_log(), changed_keys: keys.len(), events: events.len() }
     }
 
@@ -79,6 +97,9 @@ impl Keyspace {
     pub(crate) fn roll_back(&mut self, undo: UndoLog, changes: &mut AppliedKeyChanges) {
         if let Some(unflushed) = undo.unflushed {
             *self = *unflushed;
+        }
+        if let Some(tables) = undo.tables {
+            (self.sessions, self.idempotency) = *tables;
         }
         for (key, before) in undo.stored {
             changes.defer_free_if_large(match before {

@@ -1,16 +1,20 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3 to 8 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!   header    version u8 = 3 to 9 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
 //!             | last commit id | commits of shard 0 | option prepared part | its pieces u32
+//!             since version 9: | last session id | last check for expiry: time, term | available since | records u32
+//!             | idempotency records u32
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
 //!             id u64 | total bytes u32 | deadline u64 | bytes
 //!   each piece of the prepared part
+//!             bytes
+//!   each record of [sessions](crate::sessions::records), then of [idempotency keys](crate::idempotency), ascending
 //!             bytes
 //!   each key, ascending by database and name
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
@@ -24,7 +28,8 @@
 //! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
-//! while an upload is staged, or after a commit across shards.
+//! while an upload is staged, or after a commit across shards; version 9 once there has been a session, and while
+//! there are idempotency records.
 //! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
@@ -56,7 +61,9 @@ use crate::keyspace::{Keyspace, tree};
 use crate::values::collection::{Collection, ValueType, ValueTypeAndFieldTtlFlag};
 use crate::values::sequence;
 
-const CONTENT_VERSION: u8 = 8;
+const CONTENT_VERSION: u8 = 9;
+/// The version before sessions.
+const CONTENT_VERSION_TWO_PHASE: u8 = 8;
 /// The last version of release 0.2.
 const CONTENT_VERSION_QUEUES: u8 = 7;
 /// The version before S3-FIFO.
@@ -81,8 +88,12 @@ impl ShardStateMachine {
             [access_stats].into_iter().chain(self.namespaces().eviction_states().iter().map(|it| &it.access_stats));
         let pieces = self.uploads.pieces();
         let is_latest = ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty();
-        let version = if is_latest || !self.two_phase.is_unused() {
+        let sessions = &self.keyspace.sessions;
+        let idempotency_records = self.keyspace.idempotency.encoded_records();
+        let version = if !sessions.is_unused() || 0 < idempotency_records.len() {
             CONTENT_VERSION
+        } else if is_latest || !self.two_phase.is_unused() {
+            CONTENT_VERSION_TWO_PHASE
         } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {
             CONTENT_VERSION_QUEUES
         } else if settings != [0; 3] {
@@ -111,11 +122,17 @@ impl ShardStateMachine {
             self.two_phase_snapshot().put(&mut buffer);
             buffer.put_len32(self.two_phase.writes.len());
         }
+        if CONTENT_VERSION_TWO_PHASE < version {
+            sessions.header.put(&mut buffer);
+            buffer.put_len32(sessions.records.iter().len());
+            buffer.put_len32(idempotency_records.len());
+        }
         SnapshotChunkEncoder {
             buffer,
             version,
             pieces: pieces.into_iter(),
             prepared_writes: self.two_phase.writes.iter(),
+            records: sessions.records.iter().chain(idempotency_records),
             keys: self.keyspace.iter(),
             items: None,
             uses: all_uses.flat_map(access_stats_parts),
@@ -136,6 +153,7 @@ struct SnapshotChunkEncoder<'a, U> {
     version: u8,
     pieces: std::vec::IntoIter<StagedPiece>,
     prepared_writes: std::slice::Iter<'a, Bytes>,
+    records: std::iter::Chain<sequence::SequenceIter<'a>, sequence::SequenceIter<'a>>,
     keys: tree::KeyTreeIter<'a>,
     /// The remaining items of a collection.
     items: Option<(&'a Collection, sequence::SequenceIter<'a>)>,
@@ -173,6 +191,10 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             }
             if let Some(writes) = self.prepared_writes.next() {
                 writes.put(&mut self.buffer);
+                continue;
+            }
+            if let Some(record) = self.records.next() {
+                self.buffer.put_bytes32(record.bytes());
                 continue;
             }
             let Some(stored) = self.keys.next() else {
@@ -220,6 +242,8 @@ pub struct SnapshotStateLoader {
     pieces_left: u32,
     /// The same for the prepared part.
     prepared_pieces_left: u32,
+    session_records_left: u32,
+    idempotency_records_left: u32,
     /// The key usage data read so far, and what remains.
     uses: (EvictionAccessStats, AccessStatsLeftToLoad),
     /// The same for each namespace.
@@ -303,6 +327,7 @@ impl SnapshotStateLoader {
         match (self.partial, self.keys_left, self.uses) {
             (None, Some(0), (uses, left))
                 if (self.pieces_left, self.prepared_pieces_left) == (0, 0)
+                    && (self.session_records_left, self.idempotency_records_left) == (0, 0)
                     && left.is_empty()
                     && self.activity.iter().all(|(_, left)| left.is_empty()) =>
             {
@@ -330,6 +355,10 @@ impl SnapshotStateLoader {
             state.restore_two_phase(input.read()?);
             self.prepared_pieces_left = input.read()?;
         }
+        if CONTENT_VERSION_TWO_PHASE < version {
+            (state.keyspace.sessions.header, self.session_records_left, self.idempotency_records_left) =
+                input.read()?;
+        }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();
         self.buffer.advance(taken);
@@ -354,6 +383,14 @@ impl SnapshotStateLoader {
             (None, Some(_)) if 0 < self.prepared_pieces_left => {
                 self.state.two_phase.append(&input.read::<Bytes>()?);
                 self.prepared_pieces_left -= 1;
+            }
+            (None, Some(_)) if 0 < self.session_records_left => {
+                self.state.keyspace.sessions.records.load(&input.read::<Bytes>()?).map_err(|it| invalid_record(&it))?;
+                self.session_records_left -= 1;
+            }
+            (None, Some(_)) if 0 < self.idempotency_records_left => {
+                self.state.keyspace.idempotency.load(&input.read::<Bytes>()?).map_err(|it| invalid_record(&it))?;
+                self.idempotency_records_left -= 1;
             }
             (None, Some(0)) => {
                 let of_namespaces = self.activity.iter_mut().map(|(it, left)| (&mut it.access_stats, left));
@@ -492,3 +529,8 @@ fn decode_sketch_header(input: &mut &[u8]) -> Result<(FrequencySketch, u32), Dec
 }
 
 layout!(struct SnapshotKeyHeader { revision, deadline, key });
+
+/// The record is whole, so more input would not help.
+fn invalid_record(error: &DecodeError) -> DecodeError {
+    DecodeError::invalid(format!("a record of a session or an idempotency key: {error}"))
+}

@@ -23,8 +23,10 @@ use super::ShardStateMachine;
 use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::eviction::EVICTION_BYTES;
+use crate::entry::modifiers::RequestModifiers;
 use crate::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, Upload, WriteRequest};
+use crate::entry::session::SessionError;
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
 use crate::keyspace::AppliedKeyChanges;
 
@@ -160,16 +162,25 @@ impl ShardStateMachine {
         if !self.owns_keys(batch.keys()) {
             return (instead(Vec::new()), LogCommandResult::WrongShard { epoch: self.epoch });
         }
+        if let Some(reply) = self.replay_or_refuse(batch) {
+            return (instead(Vec::new()), reply.result);
+        }
+        if !batch.fence_holds(&self.keyspace) {
+            return (instead(Vec::new()), LogCommandResult::Write(WriteResult::refused(SessionError::Fenced)));
+        }
         if !batch.conditions_hold(&self.keyspace) {
             let refused = WriteResult::ConditionFailed { current: None };
             return (instead(Vec::new()), LogCommandResult::Write(refused));
         }
+        let before = self.revision();
         let mut stage = ScriptScratchKeyspace::new(std::mem::take(&mut self.keyspace), options);
         let outputs = stage.run_batch(batch, options, |call| self.key_scope(call, options), run);
         let (keyspace, calls) = stage.into_keyspace_and_writes();
         self.keyspace = keyspace;
         let result = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
-        (instead(calls), LogCommandResult::Write(result))
+        let record = self.idempotency_record(batch, &result, before).inspect(|it| self.keyspace.idempotency.put(it));
+        let modifiers = RequestModifiers { record, ..RequestModifiers::NONE }.boxed();
+        (WriteRequest { modifiers, ..instead(calls) }, LogCommandResult::Write(result))
     }
 
     fn key_scope(&self, call: &RedisCall, options: &BatchExecutionContext) -> ScriptKeyScope {

@@ -37,13 +37,16 @@ use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
+use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{KeyCommand, Upload, UploadStep, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands};
+use crate::idempotency::IdempotencyTable;
 use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
 pub use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, accounted_bytes};
+use crate::sessions::SessionTable;
 
 pub mod content;
 mod cost;
@@ -264,6 +267,14 @@ impl ShardStateMachine {
         self.keyspace.sample_evictable(policy)
     }
 
+    pub fn sessions(&self) -> &SessionTable {
+        &self.keyspace.sessions
+    }
+
+    pub fn idempotency(&self) -> &IdempotencyTable {
+        &self.keyspace.idempotency
+    }
+
     pub fn namespaces(&self) -> &ShardNamespaces {
         self.keyspace.namespaces()
     }
@@ -285,17 +296,21 @@ impl ShardStateMachine {
     fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> LogCommandReply {
         let result = match command {
             _ if self.is_blocked(command) => LogCommandResult::Locked,
-            LogCommand::Write(request) => self.apply_write(request, changes),
+            LogCommand::Write(request) => return self.apply_write(request, changes),
             LogCommand::TwoPhase(step) => {
                 LogCommandResult::TwoPhase { is_accepted: self.apply_two_phase_step(step, changes) }
             }
             LogCommand::OwnSlots { slots, epoch } => self.assign_slots(slots, *epoch),
             LogCommand::Meta(command) => self.apply_meta_command(command),
         };
+        self.reply_with(result)
+    }
+
+    fn reply_with(&self, result: LogCommandResult) -> LogCommandReply {
         LogCommandReply { result, applied: self.revision(), log_time: self.now() }
     }
 
-    fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> LogCommandResult {
+    fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> LogCommandReply {
         if let Some((upload, step)) = request.upload.as_deref() {
             return self.apply_upload_step(*upload, step, changes);
         }
@@ -306,12 +321,43 @@ impl ShardStateMachine {
             self.keyspace.upgrade_release(ReleaseVersion::V0_3);
         }
         if !self.owns_keys(request.keys()) {
-            return LogCommandResult::WrongShard { epoch: self.epoch };
+            return self.reply_with(LogCommandResult::WrongShard { epoch: self.epoch });
         }
-        match commands::request::execute(request, &mut self.keyspace, changes) {
-            Ok(result) => LogCommandResult::Write(result),
-            Err(violation) => LogCommandResult::OverLimit(violation.into()),
+        if let Some(reply) = self.replay_or_refuse(request) {
+            return reply;
         }
+        let before = self.revision();
+        let result = match commands::request::execute(request, &mut self.keyspace, changes) {
+            Ok(result) => result,
+            Err(violation) => return self.reply_with(LogCommandResult::OverLimit(violation.into())),
+        };
+        if let Some(modifiers) = &request.modifiers {
+            let record = self.idempotency_record(request, &result, before);
+            record.iter().chain(&modifiers.record).for_each(|record| self.keyspace.idempotency.put(record));
+        }
+        self.reply_with(LogCommandResult::Write(result))
+    }
+
+    /// Returns the reply to a request that its idempotency key keeps from running.
+    fn replay_or_refuse(&self, request: &WriteRequest) -> Option<LogCommandReply> {
+        let found = self.keyspace.idempotency.find(request.modifiers().idempotency.as_ref()?, self.now());
+        Some(match found.transpose()? {
+            Ok(record) => {
+                let result = LogCommandResult::Write(record.result());
+                LogCommandReply { result, applied: record.revision, log_time: record.log_time }
+            }
+            Err(error) => self.reply_with(LogCommandResult::Write(WriteResult::refused(error))),
+        })
+    }
+
+    /// Returns the record of a request that has just run, from the revision `before`.
+    fn idempotency_record(
+        &self,
+        request: &WriteRequest,
+        result: &WriteResult,
+        before: Revision,
+    ) -> Option<IdempotencyRecord> {
+        IdempotencyRecord::of(request, result, before < self.revision(), (self.revision(), self.now()))
     }
 
     fn apply_upload_step(
@@ -319,12 +365,10 @@ impl ShardStateMachine {
         Upload { id, slot }: Upload,
         step: &UploadStep,
         changes: &mut AppliedKeyChanges,
-    ) -> LogCommandResult {
-        if !self.owns_slot(slot) {
-            return LogCommandResult::WrongShard { epoch: self.epoch };
-        }
+    ) -> LogCommandReply {
         let done = LogCommandResult::Write(WriteResult::executed([]));
-        match step {
+        let result = match step {
+            _ if !self.owns_slot(slot) => LogCommandResult::WrongShard { epoch: self.epoch },
             UploadStep::Piece(piece) => {
                 if self.uploads.stage(id, piece, self.now()) {
                     done
@@ -335,13 +379,15 @@ impl ShardStateMachine {
             UploadStep::Commit { .. } => {
                 let request = self.uploads.request(id);
                 self.uploads.remove(id);
-                request.map_or(LogCommandResult::NoUpload, |request| self.apply_write(&request, changes))
+                let Some(request) = request else { return self.reply_with(LogCommandResult::NoUpload) };
+                return self.apply_write(&request, changes);
             }
             UploadStep::Discard => {
                 self.uploads.remove(id);
                 done
             }
-        }
+        };
+        self.reply_with(result)
     }
 
     fn check_available<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), SlotUnavailable> {

@@ -9,12 +9,14 @@ mod cross_shard;
 mod databases;
 mod events;
 mod eviction;
+mod idempotency;
 mod namespaces;
 mod operations;
 mod properties;
 mod ranges;
 mod released;
 mod scripts;
+mod sessions;
 mod transactions;
 mod uploads;
 

@@ -232,7 +232,7 @@ impl ReferenceStateModel {
                 self.applied += u64::from(existed);
                 KeyCommandResult::Deleted { existed }
             }
-            KeyCommand::Call(_) => unreachable!("scripts say what these do"),
+            KeyCommand::Call(_) | KeyCommand::Session(_) => unreachable!("scripts say what these do"),
             KeyCommand::Increment(increment) => {
                 KeyCommandResult::Incremented(self.increment(increment).map_err(AbortReason::Increment)?)
             }

@@ -92,6 +92,7 @@ scripts! {
     ownership,
     put_get,
     put_moves_deadline,
+    rate_limit,
     read_and_change,
     revisions,
     sort,
@@ -423,6 +424,7 @@ fn format_step(result: &KeyCommandResult) -> String {
         KeyCommandResult::Deleted { existed: true } => "deleted".into(),
         KeyCommandResult::Deleted { existed: false } => "nothing to delete".into(),
         KeyCommandResult::Incremented(counted) => format!("counted {}", counted.value),
+        KeyCommandResult::Session(result) => format!("{result:?}"),
         KeyCommandResult::Output(output) => format_call_reply(output),
         KeyCommandResult::OfShard { result, .. } => format_step(result),
     }

@@ -19,6 +19,11 @@ use super::stage::{
     WriteEffect,
 };
 use crate::commands::key::cursors::ShardScanCursors;
+use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
+use crate::entry::namespace::NamespaceViolation;
+use crate::entry::reply::WriteResult;
+use crate::entry::request::WriteRequest;
+use crate::entry::session::EphemeralKey;
 use crate::entry::two_phase::{CommitId, PartHeader, SlotSet};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Keyspace;
@@ -178,6 +183,10 @@ impl CrossShardKeyspace {
         self.access.owner_of(Slot::for_key_bytes(key))
     }
 
+    pub(super) fn owner_of_slot(&self, slot: Slot) -> ShardId {
+        self.access.owner_of(slot)
+    }
+
     /// Returns the revision and the time that a shard in use has now.
     pub(super) fn revision_and_time(&self, shard: ShardId) -> (Revision, LogTime) {
         let Participant { stage, writes, .. } = &self.participants[&shard];
@@ -217,7 +226,11 @@ impl CrossShardKeyspace {
             match write {
                 StagedWrite::Request(request) if request.slot().is_none() => *slots = SlotSet::ALL,
                 StagedWrite::Request(request) => request.keys().for_each(|key| slots.insert_key(key)),
-                StagedWrite::Store { key, .. } => slots.insert_key(key.as_bytes()),
+                StagedWrite::Store { key, .. } | StagedWrite::DeleteEphemeral(EphemeralKey { key, .. }) => {
+                    slots.insert_key(key.as_bytes());
+                }
+                // Its slot was recorded when it was looked for.
+                StagedWrite::Record(_) => {}
             }
         }
         let savepoint = self.savepoint;
@@ -236,6 +249,18 @@ impl CrossShardKeyspace {
         Ok(outcomes)
     }
 
+    pub(super) fn run_part(
+        &mut self,
+        shard: ShardId,
+        part: WriteRequest,
+    ) -> Result<Result<WriteResult, NamespaceViolation>, Failure> {
+        match self.run_writes(shard, vec![StagedWrite::Request(part)], usize::MAX)?.pop() {
+            Some(StagedOutcome::Ran { result, .. }) => Ok(Ok(result)),
+            Some(StagedOutcome::OverLimit(violation)) => Ok(Err(violation)),
+            Some(StagedOutcome::Failed(_)) | None => Err(self.interrupt(Interruption::StageLost)),
+        }
+    }
+
     pub(crate) fn list(&mut self, shard: ShardId, range: KeyRange) -> Result<KeyPage, Failure> {
         self.participant(shard)?.slots = SlotSet::ALL;
         let reply = self.ask(shard, &StageRequest::List(range))?;
@@ -248,6 +273,51 @@ impl CrossShardKeyspace {
         if let StageReply::Totals(totals) = reply { Ok(totals) } else { Err(self.interrupt(Interruption::StageLost)) }
     }
 
+    /// Returns the revision of each key: 0 if it does not exist.
+    pub(super) fn revisions(
+        &mut self,
+        keys: impl IntoIterator<Item = Key>,
+    ) -> Result<BTreeMap<Key, Revision>, Failure> {
+        let mut found = BTreeMap::new();
+        for (shard, keys) in self.group_by_shard(keys, Key::as_bytes) {
+            let slots = &mut self.participant(shard)?.slots;
+            keys.iter().for_each(|key| slots.insert_key(key.as_bytes()));
+            let StageReply::Revisions(revisions) = self.ask(shard, &StageRequest::Revisions(keys.clone()))? else {
+                return Err(self.interrupt(Interruption::StageLost));
+            };
+            found.extend(keys.into_iter().zip(revisions));
+        }
+        Ok(found)
+    }
+
+    pub(super) fn find_record(
+        &mut self,
+        slot: Slot,
+        request: Idempotency,
+    ) -> Result<Result<Option<IdempotencyRecord>, IdempotencyError>, Failure> {
+        let shard = self.owner_of_slot(slot);
+        self.participant(shard)?.slots.insert(slot);
+        let reply = self.ask(shard, &StageRequest::FindRecord(request))?;
+        if let StageReply::Refused(error) = reply {
+            return Ok(Err(error));
+        }
+        if let StageReply::Record(record) = reply {
+            Ok(Ok(record))
+        } else {
+            Err(self.interrupt(Interruption::StageLost))
+        }
+    }
+
+    pub(super) fn group_by_shard<T>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        key_of: impl Fn(&T) -> &[u8],
+    ) -> BTreeMap<ShardId, Vec<T>> {
+        let mut by_shard = BTreeMap::<_, Vec<_>>::new();
+        items.into_iter().for_each(|item| by_shard.entry(self.owner_of(key_of(&item))).or_default().push(item));
+        by_shard
+    }
+
     pub(crate) fn empty_keyspace(&self) -> Keyspace {
         let mut keyspace = Keyspace::default();
         keyspace.upgrade_release(self.release);
@@ -256,10 +326,8 @@ impl CrossShardKeyspace {
 
     /// Returns a keyspace with copies of those of these keys that exist. Its time is 0, so nothing in it expires.
     pub(crate) fn gather(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<Keyspace, Failure> {
-        let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-        keys.into_iter().for_each(|key| by_shard.entry(self.owner_of(key.as_bytes())).or_default().push(key));
         let (mut gathered, mut left_bytes) = (self.empty_keyspace(), self.budget.copied_bytes);
-        for (shard, mut keys) in by_shard {
+        for (shard, mut keys) in self.group_by_shard(keys, Key::as_bytes) {
             keys.sort_unstable();
             keys.dedup();
             let participant = self.participant(shard)?;

@@ -14,5 +14,6 @@
 mod call;
 pub mod keyspace;
 mod request;
+pub mod sessions;
 pub mod split;
 pub mod stage;

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
 
 use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget};
-use super::stage::{StagedOutcome, StagedWrite};
+use super::stage::StagedWrite;
 use crate::commands::check_reply_size;
-use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
+use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::{RedisReply, ScriptTimeLimit};
+use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use crate::failure::Failure;
-use crate::limit;
+use crate::limit::{self, NEEDS_FULL_RUN};
 
 /// What a request comes to, if its shards could be reached.
 type RequestResult = Result<WriteResult, NamespaceViolation>;
@@ -34,22 +34,9 @@ impl CrossShardKeyspace {
             copied_bytes: 2 * CommandLimitsAndSeed::for_atomicity_mode(&request.mode).value_bytes_max as u64,
         };
         let savepoint = self.savepoint();
-        let result = match (self.conditions_hold(request), &request.mode) {
-            (Err(why), _) => Err(why),
-            (Ok(succeeded), SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max }) => {
-                let commands = if succeeded { &request.commands[..] } else { otherwise };
-                self.run_transaction(commands, succeeded, *read_bytes_max)
-            }
-            (Ok(false), _) => Ok(Ok(WriteResult::ConditionFailed { current: None })),
-            (Ok(true), SingleTxnOrBatchMode::Single) => self.run_transaction(&request.commands, true, 0),
-            (Ok(true), SingleTxnOrBatchMode::Batch(options)) => {
-                let outputs;
-                (self, outputs) = self.run_batch(request, options, run);
-                Ok(Ok(WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output))))
-            }
-        };
-        let has_run = matches!(&result, Ok(Ok(it)) if !matches!(it, WriteResult::Aborted { .. }));
-        if !has_run || self.interruption.is_some() {
+        let result;
+        (self, result) = self.run_once(request, run);
+        if !matches!(result, Ok(Ok(_))) || self.interruption.is_some() {
             self.roll_back_to(savepoint);
         }
         let result = match self.interruption.take() {
@@ -59,12 +46,102 @@ impl CrossShardKeyspace {
         (self, result)
     }
 
-    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, Failure> {
-        let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-        for condition in &request.conditions {
-            by_shard.entry(self.owner_of(condition.key.as_bytes())).or_default().push(condition.clone());
+    /// Runs a request, unless its idempotency key says that it has run.
+    fn run_once(
+        mut self,
+        request: &WriteRequest,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> (Self, Result<RequestResult, Failure>) {
+        let Some((idempotency, slot)) = request.modifiers().idempotency.zip(request.slot()) else {
+            return self.run_or_undo(request, run);
+        };
+        match self.find_record(slot, idempotency) {
+            Ok(Ok(None)) => {}
+            Ok(Ok(Some(record))) => return (self, Ok(Ok(record.result()))),
+            Ok(Err(error)) => return (self, Ok(Ok(WriteResult::refused(error)))),
+            Err(why) => return (self, Err(why)),
         }
-        for (shard, conditions) in by_shard {
+        let (shard, written_before) = (self.owner_of_slot(slot), self.written_bytes());
+        let mut ran;
+        (self, ran) = self.run_or_undo(request, run);
+        let has_written = written_before < self.written_bytes();
+        if let Ok(Ok(result)) = &ran
+            && let Some(record) = IdempotencyRecord::of(request, result, has_written, self.revision_and_time(shard))
+        {
+            ran = self.run_writes(shard, vec![StagedWrite::Record(record)], usize::MAX).and(ran);
+        }
+        (self, ran)
+    }
+
+    /// Runs a request. If it is aborted, it leaves no writes.
+    fn run_or_undo(
+        mut self,
+        request: &WriteRequest,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> (Self, Result<RequestResult, Failure>) {
+        let savepoint = self.savepoint();
+        let result;
+        (self, result) = match self.apply_modifiers_before(request) {
+            Ok(Ok(modified)) => {
+                let (mut shards, result) = self.run_conditions_and_commands(&modified.request, run);
+                let result = match result {
+                    Ok(Ok(result)) => shards.apply_modifiers_after(modified, result).map(Ok),
+                    failed => failed,
+                };
+                (shards, result)
+            }
+            Ok(Err(error)) => (self, Ok(Ok(WriteResult::refused(error)))),
+            Err(why) => (self, Err(why)),
+        };
+        if matches!(result, Ok(Ok(WriteResult::Aborted { .. }))) {
+            self.roll_back_to(savepoint);
+        }
+        (self, result)
+    }
+
+    fn run_conditions_and_commands(
+        mut self,
+        request: &WriteRequest,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> (Self, Result<RequestResult, Failure>) {
+        if let [KeyCommand::Session(command)] = &request.commands[..] {
+            let result = self.close_session(command).map(Ok);
+            return (self, result);
+        }
+        if request.mode == SingleTxnOrBatchMode::Single {
+            let result = self.run_single(request);
+            return (self, result);
+        }
+        let result = match (self.conditions_hold(request), &request.mode) {
+            (Err(why), _) => Err(why),
+            (Ok(succeeded), SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max }) => {
+                let commands = if succeeded { &request.commands[..] } else { otherwise };
+                self.run_transaction(commands, succeeded, *read_bytes_max)
+            }
+            (Ok(false), _) => Ok(Ok(WriteResult::ConditionFailed { current: None })),
+            (Ok(true), SingleTxnOrBatchMode::Single) => unreachable!("it runs whole on its shard"),
+            (Ok(true), SingleTxnOrBatchMode::Batch(options)) => {
+                let outputs;
+                (self, outputs) = self.run_batch(request, options, run);
+                Ok(Ok(WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output))))
+            }
+        };
+        (self, result)
+    }
+
+    /// Runs a single command, whose modifiers are all that concerns another shard.
+    fn run_single(&mut self, request: &WriteRequest) -> Result<RequestResult, Failure> {
+        let shard = self.owner_of(request.keys().next().expect("it has a key"));
+        let result = self.run_part(shard, WriteRequest { modifiers: None, ..request.clone() })?;
+        let Ok(WriteResult::Executed { results, .. }) = result else { return Ok(result) };
+        let (revision, log_time) = self.revision_and_time(shard);
+        let of_shard =
+            |result: KeyCommandResult| KeyCommandResult::OfShard { result: result.into(), revision, log_time };
+        Ok(Ok(WriteResult::executed(results.into_iter().map(of_shard))))
+    }
+
+    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, Failure> {
+        for (shard, conditions) in self.group_by_shard(request.conditions.iter().cloned(), |it| it.key.as_bytes()) {
             let check = match request.batch_options() {
                 Some(_) => {
                     let options = BatchExecutionContext { release: self.release(), ..BatchExecutionContext::default() };
@@ -77,14 +154,6 @@ impl CrossShardKeyspace {
             }
         }
         Ok(true)
-    }
-
-    fn run_part(&mut self, shard: ShardId, part: WriteRequest) -> Result<RequestResult, Failure> {
-        match self.run_writes(shard, vec![StagedWrite::Request(part)], usize::MAX)?.pop() {
-            Some(StagedOutcome::Ran { result, .. }) => Ok(Ok(result)),
-            Some(StagedOutcome::OverLimit(violation)) => Ok(Err(violation)),
-            Some(StagedOutcome::Failed(_)) | None => Err(self.interrupt(Interruption::StageLost)),
-        }
     }
 
     /// Each command has one key, so those of different shards do not depend on each other.

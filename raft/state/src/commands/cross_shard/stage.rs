@@ -10,10 +10,14 @@ use crate::context::CommandLimitsAndSeed;
 use crate::entry::LogCommand;
 use crate::entry::call::RedisReply;
 use crate::entry::codec::AnyWriteResult;
+use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::WriteResult;
 use crate::entry::request::{KeyCommand, WriteRequest};
+use crate::entry::session::EphemeralKey;
 use crate::failure::Failure;
+use crate::keyspace::event::SESSION_END;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
 use crate::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
@@ -38,6 +42,9 @@ pub(crate) enum StagedWrite {
         /// The call's operation, which names the event.
         operation: u16,
     },
+    /// Deletes a key of a session that ends, unless it has another revision.
+    DeleteEphemeral(EphemeralKey),
+    Record(IdempotencyRecord),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +72,8 @@ pub(super) enum StageRequest {
     },
     List(KeyRange),
     Totals,
+    Revisions(Vec<Key>),
+    FindRecord(Idempotency),
 }
 
 #[derive(Debug)]
@@ -75,6 +84,10 @@ pub(super) enum StageReply {
     TooLarge,
     Listed(KeyPage),
     Totals(ShardTotals),
+    /// 0 for a key that does not exist.
+    Revisions(Vec<Revision>),
+    Record(Option<IdempotencyRecord>),
+    Refused(IdempotencyError),
 }
 
 #[derive(Debug)]
@@ -165,12 +178,19 @@ impl ShardStage {
             }
             StageRequest::List(range) => StageReply::Listed(range.list(&self.keyspace)),
             StageRequest::Totals => StageReply::Totals(ShardTotals::of(&self.keyspace)),
+            StageRequest::Revisions(keys) => {
+                StageReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
+            }
+            StageRequest::FindRecord(request) => {
+                let found = self.keyspace.idempotency.find(request, self.keyspace.now());
+                found.map_or_else(StageReply::Refused, StageReply::Record)
+            }
         }
     }
 
     fn run(&mut self, savepoint: u32, write: &StagedWrite) -> StagedOutcome {
         let (keys, steps) = (write.written_keys(), write.estimate_steps(&self.keyspace));
-        if !keys.is_empty() || write.is_flush() {
+        if !keys.is_empty() || write.is_flush() || write.changes_tables() {
             if self.undo.last().is_none_or(|(last, _)| *last != savepoint) {
                 self.undo.push((savepoint, self.keyspace.begin_undo_log()));
             }
@@ -178,6 +198,9 @@ impl ShardStage {
             keys.iter().for_each(|key| undo.save(&self.keyspace, key));
             if write.is_flush() {
                 undo.save_all(&self.keyspace);
+            }
+            if write.changes_tables() {
+                undo.save_tables(&self.keyspace);
             }
         }
         let largest = |stage: &Self| keys.iter().map(|key| stage.size_of(key)).max().unwrap_or(0);
@@ -203,19 +226,31 @@ impl ShardStage {
     }
 }
 
+fn revision_of(keyspace: &Keyspace, key: &Key) -> Revision {
+    keyspace.get(key).map_or(Revision(0), StoredKeyValue::revision)
+}
+
 impl StagedWrite {
     pub(crate) fn apply(
         &self,
         keyspace: &mut Keyspace,
         changes: &mut AppliedKeyChanges,
     ) -> Result<WriteResult, NamespaceViolation> {
-        let (key, value, operation) = match self {
+        let (key, value, event_name) = match self {
             Self::Request(request) => return request::execute(request, keyspace, changes),
-            Self::Store { key, value, operation } => (key, value, *operation),
+            Self::Store { key, value, operation } => {
+                (key, value, CommandSpec::by_number(*operation).map_or("", |it| it.name))
+            }
+            Self::DeleteEphemeral(it) if revision_of(keyspace, &it.key) == it.revision => (&it.key, &None, SESSION_END),
+            Self::DeleteEphemeral(_) => return Ok(WriteResult::executed([])),
+            Self::Record(record) => {
+                keyspace.put_coordinators_record(record);
+                return Ok(WriteResult::executed([]));
+            }
         };
         let checkpoint = keyspace.savepoint_for_limits(|| vec![key.clone()], changes);
         let mut edit = keyspace.begin_write(changes, CommandLimitsAndSeed::with_default_limits(0));
-        edit.set_event_name(CommandSpec::by_number(operation).map_or("", |it| it.name));
+        edit.set_event_name(event_name);
         match value {
             Some(ExpiringValue { content, deadline }) => edit.put_content(key, content.clone(), *deadline),
             None => drop(edit.remove(key)),
@@ -225,10 +260,17 @@ impl StagedWrite {
 
     fn written_keys(&self) -> Vec<Key> {
         match self {
-            Self::Request(request) => {
-                request.commands.iter().filter(|it| it.is_write()).flat_map(KeyCommand::stored_keys).collect()
-            }
-            Self::Store { key, .. } => vec![key.clone()],
+            Self::Request(request) => request.written_keys().collect(),
+            Self::Store { key, .. } | Self::DeleteEphemeral(EphemeralKey { key, .. }) => vec![key.clone()],
+            Self::Record(_) => Vec::new(),
+        }
+    }
+
+    fn changes_tables(&self) -> bool {
+        match self {
+            Self::Request(request) => matches!(request.commands[..], [KeyCommand::Session(_)]),
+            Self::Store { .. } | Self::DeleteEphemeral(_) => false,
+            Self::Record(_) => true,
         }
     }
 
@@ -244,7 +286,7 @@ impl StagedWrite {
             Self::Store { value: Some(ExpiringValue { content: KeyContent::Collection(it), .. }), .. } => {
                 it.len() as u64
             }
-            Self::Store { .. } => 1,
+            Self::Store { .. } | Self::DeleteEphemeral(_) | Self::Record(_) => 1,
         }
     }
 }
@@ -287,7 +329,12 @@ impl ShardTotals {
 }
 
 // Logs hold these two.
-layout!(enum StagedWrite, "staged write" { 1 => Request(request: RequestCodec), 2 => Store { key, value, operation } });
+layout!(enum StagedWrite, "staged write" {
+    1 => Request(request: RequestCodec),
+    2 => Store { key, value, operation },
+    3 => DeleteEphemeral(key),
+    4 => Record(record),
+});
 layout!(struct ExpiringValue { deadline, content: ContentCodec });
 
 layout!(enum StageRequest, "request to a stage" {
@@ -296,6 +343,8 @@ layout!(enum StageRequest, "request to a stage" {
     3 => Fetch { bytes_max, keys: LIST32 },
     4 => List(range),
     5 => Totals,
+    6 => Revisions(keys: LIST32),
+    7 => FindRecord(request),
 });
 layout!(enum StageReply, "reply of a stage" {
     1 => Ran(outcomes: LIST32),
@@ -304,6 +353,9 @@ layout!(enum StageReply, "reply of a stage" {
     4 => TooLarge,
     5 => Listed(page),
     6 => Totals(totals),
+    7 => Revisions(revisions: LIST32),
+    8 => Record(record),
+    9 => Refused(error),
 });
 layout!(enum StagedOutcome, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });
 layout!(struct WriteEffect { revision, growth_bytes, grown_key_bytes, steps });

@@ -13,6 +13,7 @@ pub mod incr;
 pub mod increment;
 pub mod increx;
 pub mod lcs;
+pub mod rate_limit;
 pub mod set;
 
 use steadfast_codec::types::{Key, ReleaseVersion, Value};

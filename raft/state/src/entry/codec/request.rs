@@ -11,10 +11,11 @@
 //!                if bit 15 is set, never in the log: | rights
 //!   upload       8 | id u64 | slot u16 | step | 1, 6, or a batch without calls: the mode. Since 0.3
 //!   step         1 piece: offset u32 | total u32 | staged max u32 | bytes; 2 commit: has scripts u8; 3 discard
+//!   modified     10 | modifiers | a single command, a transaction or a batch. Since 0.3
 //! ```
 //!
-//! A field that a later release adds to requests, such as a session, goes under a new tag in front of one of
-//! these forms. A request without it keeps its bytes.
+//! A field that a later release adds to requests goes under a new tag in front of one of these forms, as modifiers do.
+//! A request without it keeps its bytes.
 
 use smallvec::SmallVec;
 use steadfast_codec::types::{ReleaseVersion, Revision};
@@ -35,6 +36,7 @@ const INCREMENT: u8 = 5;
 const TRANSACTION: u8 = 6;
 const BATCH: u8 = 7;
 const UPLOAD: u8 = 8;
+const MODIFIED: u8 = 10;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
@@ -57,6 +59,7 @@ layout!(enum KeyCommand, "step" {
     2 => Put { ttl, key, value },
     3 => Delete(key),
     4 => Increment(increment),
+    5 => Session(command),
 } except Call);
 layout!(struct IncrementCommand { key, by, initial, min, max, ttl_policy });
 layout!(enum IncrementTtlPolicy, "life" { 0 => Keep, 1 => OnCreate(ttl), 2 => Renew(ttl) });
@@ -75,6 +78,9 @@ impl Encode for WriteRequest {
             };
         }
         out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
+        if let Some(modifiers) = &self.modifiers {
+            (MODIFIED, modifiers).put(out);
+        }
         match &self.mode {
             SingleTxnOrBatchMode::Single => encode_single(self, out),
             SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
@@ -99,6 +105,10 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         TRANSACTION => decode_transaction(input),
         BATCH => decode_batch(input),
         UPLOAD => decode_upload(input),
+        MODIFIED => match input.read()? {
+            (_, tag @ (UPLOAD | MODIFIED)) => Err(DecodeError::UnknownTag { what: "modified command", tag }),
+            (modifiers, tag) => Ok(WriteRequest { modifiers: Some(modifiers), ..decode_write_request(tag, input)? }),
+        },
         tag => Err(DecodeError::UnknownTag { what: "command", tag }),
     }
 }
@@ -121,7 +131,7 @@ fn decode_upload(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeErro
 fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
     let WriteRequest { conditions, commands, mode, .. } = request;
     match (mode, &commands[..], &conditions[..]) {
-        (SingleTxnOrBatchMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
+        (SingleTxnOrBatchMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_) | KeyCommand::Session(_)], _) => false,
         (SingleTxnOrBatchMode::Single, [_], []) => true,
         (SingleTxnOrBatchMode::Single, [command], [Condition { key, predicate }]) => {
             command.key() == Some(key) && !matches!(predicate, Predicate::ValueIs(_))
@@ -142,7 +152,7 @@ fn encode_single(request: &WriteRequest, out: &mut impl ByteSink) {
         Some(KeyCommand::Put { key, value, ttl }) => (PUT, predicate, ttl, key, value).put(out),
         Some(KeyCommand::Delete(key)) => (DELETE, predicate, key).put(out),
         Some(KeyCommand::Increment(increment)) => (INCREMENT, predicate, increment).put(out),
-        Some(KeyCommand::Get(_) | KeyCommand::Call(_)) | None => {
+        Some(KeyCommand::Get(_) | KeyCommand::Call(_) | KeyCommand::Session(_)) | None => {
             unreachable!("a single command is a put, a delete or an increment")
         }
     }
@@ -254,5 +264,6 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         commands,
         mode: SingleTxnOrBatchMode::Batch(options),
         upload: None,
+        modifiers: None,
     })
 }

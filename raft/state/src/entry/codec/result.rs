@@ -10,6 +10,8 @@
 //!                7 aborted      succeeded u8 | index u16 | reason
 //!   batch        8              0 a watched key had changed | 1 | count u32 | output ...
 //! ```
+//!
+//! A request of any mode is aborted if its modifiers refuse it.
 
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
@@ -33,6 +35,7 @@ layout!(enum KeyCommandResult, "step result" {
     3 => Deleted { existed },
     4 => Incremented(incremented),
     5 => OfShard { result: NestedResult, revision, log_time },
+    6 => Session(result),
 } except Output);
 layout!(struct VersionedValue { value, revision, deadline });
 layout!(struct IncrementResult { value, created, deadline });
@@ -41,7 +44,7 @@ layout!(enum IncrementError, "reason" {
     2 => OutOfBounds { current },
     3 => Overflow { current },
 });
-layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge, 3 => WrongType });
+layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge, 3 => WrongType, 4 => Session(error), 5 => Idempotency(error) });
 
 /// The result within a [`KeyCommandResult::OfShard`], which is not one itself.
 struct NestedResult;
@@ -93,7 +96,7 @@ pub fn encode_write_result(
             out.put_len32(results.len());
             result.call_replies().for_each(|output| output.put(out));
         }
-        (SingleTxnOrBatchMode::Batch(_), _) => (OUTPUTS, false).put(out),
+        (SingleTxnOrBatchMode::Batch(_), WriteResult::ConditionFailed { .. }) => (OUTPUTS, false).put(out),
         (_, WriteResult::ConditionFailed { current }) => (CONDITION_FAILED, current).put(out),
         (SingleTxnOrBatchMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
             (NOT_INCREMENTED, why).put(out);

@@ -407,9 +407,9 @@ fn log_entry_decoding_refuses_unknown_versions_and_tags() {
         assert_decode_error(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
     };
     refused("00", "command", 0);
-    refused("0a", "command", 10);
+    refused("0b", "command", 11);
     refused("06 00000000 0001 05", "check", 5);
-    refused("06 00000000 0000 0001 05", "step", 5);
+    refused("06 00000000 0000 0001 06", "step", 6);
     refused("04 ff", "meta command", 255);
     refused("02 04 0001 6b", "condition", 4);
     refused("01 00 02", "flag", 2);
@@ -489,7 +489,7 @@ fn decoding_copies_neither_keys_nor_values() {
 /// They are moved between queues. They hold one command or result without an allocation, and no more.
 #[test]
 fn command_and_reply_types_stay_small_in_memory() {
-    assert!(size_of::<LogCommand>() <= 208, "{}", size_of::<LogCommand>());
+    assert!(size_of::<LogCommand>() <= 224, "{}", size_of::<LogCommand>());
     assert!(size_of::<LogCommandReply>() <= 104, "{}", size_of::<LogCommandReply>());
 }
 

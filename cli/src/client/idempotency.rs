@@ -1,0 +1,102 @@
+//! Repeats a write whose outcome is unknown, under an idempotency key, until it is known or the time is up.
+//!
+//! A client has one random key for each write in flight, and uses it again with the next `sequence`. So what the cluster
+//! keeps for it does not grow with its writes. Releases that would ignore the key refuse that parameter.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::call::IdempotencyKey;
+use super::{ApiRequest, ApiResponse, Client, ClientError};
+use crate::api::header;
+use crate::api::problem::{Outcome, code};
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long writes go without keys after a cluster has refused one.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct IdempotencyKeyPool(Mutex<KeyPoolState>);
+
+#[derive(Debug, Default)]
+struct KeyPoolState {
+    idle: Vec<IdempotencyKey>,
+    refused_until: Option<Instant>,
+}
+
+impl IdempotencyKeyPool {
+    fn lock(&self) -> MutexGuard<'_, KeyPoolState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self) -> Option<IdempotencyKey> {
+        let mut pool = self.lock();
+        if pool.refused_until.is_some_and(|until| Instant::now() < until) {
+            return None;
+        }
+        let last = pool.idle.pop().or_else(new_key)?;
+        Some(IdempotencyKey { sequence: last.sequence + 1, ..last })
+    }
+}
+
+fn new_key() -> Option<IdempotencyKey> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).ok()?;
+    Some(IdempotencyKey { text: format!("{:032x}", u128::from_be_bytes(bytes)), sequence: 0 })
+}
+
+impl Client {
+    /// Sends a write of keys so that it takes effect at most once.
+    pub(super) async fn send_write_once(
+        &self,
+        best: Option<String>,
+        call: &ApiRequest,
+        deadline: Instant,
+    ) -> Result<ApiResponse, ClientError> {
+        if let Some(text) = self.idempotency_key.clone() {
+            return self
+                .send_until_known(best, &call.with_idempotency_key(IdempotencyKey { text, sequence: 0 }), deadline)
+                .await;
+        }
+        // The items of a batch fail one by one, which a second attempt without a key could reorder.
+        let pool = self.key_pool.as_ref().filter(|_| !call.is_batch());
+        let Some((pool, key)) = pool.and_then(|pool| Some((pool, pool.take()?))) else {
+            return self.send_to_responsive_node(best, call, deadline).await;
+        };
+        let result = self.send_until_known(best.clone(), &call.with_idempotency_key(key.clone()), deadline).await;
+        pool.lock().idle.push(key);
+        if !result.as_ref().is_err_and(|error| code::NO_IDEMPOTENCY.iter().any(|code| error.has_code(code))) {
+            return result;
+        }
+        pool.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);
+        self.send_to_responsive_node(best, call, deadline).await
+    }
+
+    async fn send_until_known(
+        &self,
+        best: Option<String>,
+        call: &ApiRequest,
+        deadline: Instant,
+    ) -> Result<ApiResponse, ClientError> {
+        let doubt = match self.send_to_responsive_node(best, call, deadline).await {
+            Err(error) if error.outcome() == Outcome::Unknown => error,
+            known => return known,
+        };
+        while Instant::now() + RETRY_PAUSE < deadline {
+            match self.send_to_responsive_node(None, call, deadline).await {
+                Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
+                Err(error) if !holds_for_all_attempts(&error) => break,
+                known => return known,
+            }
+        }
+        Err(doubt)
+    }
+}
+
+/// Whether an error is the shard's answer, which it gives to every attempt. Any other says nothing of the earlier ones.
+fn holds_for_all_attempts(error: &ClientError) -> bool {
+    let is_result = matches!(error, ClientError::Problem { headers, .. } if headers.contains_key(header::APPLIED));
+    is_result || error.has_code(code::FENCED) || error.has_code(code::NO_SUCH_SESSION)
+}

@@ -1,0 +1,159 @@
+//! `steadfast lock`, `steadfast elect`
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::time::Duration;
+
+use super::args::{parse_ttl, parse_wait_duration};
+use super::error::CliError;
+use super::globals::GlobalCliOptions;
+use super::supervise::{StopSignals, close_session_after, exit_code_for_signal, run_in_session};
+use crate::api::session::SHARED_PERMITS;
+use crate::client::Client;
+use crate::client::lock::LockOptions;
+use crate::client::session::Session;
+use crate::output::CliCommandResult;
+use crate::output::sessions::SessionOutput;
+use crate::output::style::TerminalStyle;
+
+pub(super) const LOCK_HELP: &str = "\
+Runs a command while it holds a lock. Without a command, shows who holds the lock and who waits.
+
+Examples:
+  steadfast lock backup -- ./backup.sh               waits its turn
+  steadfast lock backup --no-wait -- ./backup.sh     exits with 8 if another has the lock
+  steadfast lock deploys --permits 3 -- ./deploy.sh  three at a time
+  steadfast lock backup
+
+The command gets STEADFAST_FENCE=NAME=TOKEN. With that set, writes by `steadfast` are refused once
+the lock is lost. Signals are passed on, and the exit code is the command's. If the session cannot be
+kept alive, the command gets SIGTERM, and SIGKILL before the session can have ended; the exit code is
+then 7.";
+
+pub(super) const ELECT_HELP: &str = "\
+Campaigns with a value, and runs a command once it is the leader. Without a value, prints the leader
+each time it changes.
+
+Examples:
+  steadfast elect scheduler 10.0.0.7:8080 -- ./scheduler
+  steadfast elect scheduler
+
+An election is a lock with a value: see `steadfast lock --help`. The leader resigns when its command
+ends.";
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct LockCliArgs {
+    /// The name of the lock
+    name: String,
+
+    /// Share it with others that ask so
+    #[arg(long, requires = "command", conflicts_with = "permits")]
+    shared: bool,
+
+    /// Let so many hold it at once
+    #[arg(long, value_name = "COUNT", requires = "command", value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARED_PERMITS)))]
+    permits: Option<u16>,
+
+    #[command(flatten)]
+    guarded: GuardedCommand,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ElectCliArgs {
+    /// The name of the election
+    name: String,
+
+    /// What observers see while this is the leader, such as its address
+    #[arg(requires = "command")]
+    value: Option<String>,
+
+    #[command(flatten)]
+    guarded: GuardedCommand,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct GuardedCommand {
+    /// How long the lock outlasts this process, if that dies or is cut off
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
+    ttl: Duration,
+
+    /// Give up after this long [default: never]
+    #[arg(long, value_name = "DURATION", requires = "command", value_parser = parse_wait_duration)]
+    wait: Option<Duration>,
+
+    /// Give up at once if it is taken
+    #[arg(long, requires = "command", conflicts_with = "wait")]
+    no_wait: bool,
+
+    /// The command and its arguments
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+impl LockCliArgs {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        if self.guarded.command.is_empty() {
+            return Ok(CliCommandResult::Sessions(SessionOutput::Lock(client.inspect_lock(&self.name).await?)));
+        }
+        let permits = self.permits.unwrap_or(if self.shared { SHARED_PERMITS } else { 1 });
+        self.guarded.run(client, &self.name, LockOptions { permits, ..LockOptions::default() }, globals).await
+    }
+}
+
+impl ElectCliArgs {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        match self.value {
+            Some(value) => {
+                self.guarded.run(client, &self.name, LockOptions { value, ..Default::default() }, globals).await
+            }
+            None if self.guarded.command.is_empty() => follow_election(client, &self.name, globals).await,
+            None => Err(CliError::usage("a candidate needs a value", "steadfast elect NAME VALUE -- COMMAND")),
+        }
+    }
+}
+
+impl GuardedCommand {
+    async fn run(
+        self,
+        client: &Client,
+        name: &str,
+        options: LockOptions,
+        globals: &GlobalCliOptions,
+    ) -> Result<CliCommandResult, CliError> {
+        let options = LockOptions { wait: self.wait.or(self.no_wait.then_some(Duration::ZERO)), ..options };
+        let session = client.open_session(self.ttl).await?;
+        let code = self.acquire_and_run(&session, name, &options).await;
+        close_session_after(code, session, globals).await
+    }
+
+    async fn acquire_and_run(&self, session: &Session, name: &str, options: &LockOptions) -> Result<u8, CliError> {
+        let mut signals = StopSignals::listen();
+        let lock = tokio::select! {
+            biased;
+            signal = signals.next() => return Ok(exit_code_for_signal(signal.as_raw())),
+            lock = session.lock(name, options) => lock?.ok_or_else(|| CliError::LockBusy { name: name.to_owned() })?,
+        };
+        run_in_session(&self.command, (session, Some(lock.fence())), signals).await
+    }
+}
+
+async fn follow_election(
+    client: &Client,
+    name: &str,
+    globals: &GlobalCliOptions,
+) -> Result<CliCommandResult, CliError> {
+    let (mut lock, mut stdout) = (client.inspect_lock(name).await?, std::io::stdout());
+    loop {
+        let (known, style) = (lock.first_fence(), TerminalStyle::for_stdout(globals.no_color));
+        let leader = CliCommandResult::Sessions(SessionOutput::Leader(lock.holders.into_iter().next()));
+        match leader.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush()) {
+            Ok(()) => lock = client.wait_for_new_holder(name, known).await?,
+            // The pipe was closed, as by `head`.
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(CliCommandResult::Streamed),
+            Err(error) => {
+                let what = format!("the leader cannot be printed: {error}");
+                return Err(CliError::usage(what, "check where standard output goes"));
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! `steadfast register`
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::args::{parse_key, parse_ttl};
+use super::error::CliError;
+use super::globals::GlobalCliOptions;
+use super::supervise::{StopSignals, close_session_after, run_in_session};
+use super::write::read_argument_bytes;
+use crate::api::VALUE_BYTES_MAX;
+use crate::client::Client;
+use crate::client::kv::Condition;
+use crate::client::session::Session;
+use crate::output::CliCommandResult;
+
+pub(super) const HELP: &str = "\
+Stores an ephemeral key for as long as a command runs, or without one until it is interrupted.
+
+Examples:
+  steadfast register services/web/a 10.0.0.7:8080 -- ./server
+  steadfast register services/web/a 10.0.0.7:8080 --ttl 5s
+
+Others find it with `steadfast list` and `steadfast watch`. A command is run as by `steadfast lock`.
+If the session ends, the exit code is 7: let a supervisor start it again.";
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RegisterCliArgs {
+    /// The key: 1 to 1024 arbitrary bytes
+    key: OsString,
+
+    /// The value, @FILE to read a file, or @@TEXT for a leading @
+    value: OsString,
+
+    /// How long the key outlasts this process, if that dies or is cut off
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
+    ttl: Duration,
+
+    /// The command and its arguments
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+impl RegisterCliArgs {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        let (key, value) = (parse_key(self.key)?, read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?);
+        let session = client.open_session(self.ttl).await?;
+        let code = register(&session, &key, value, &self.command).await;
+        close_session_after(code, session, globals).await
+    }
+}
+
+async fn register(session: &Session, key: &[u8], value: Bytes, command: &[OsString]) -> Result<u8, CliError> {
+    let mut signals = StopSignals::listen();
+    session.ephemeral_client().put(key, value, None, &Condition::Always).await?;
+    if !command.is_empty() {
+        return run_in_session(command, (session, None), signals).await;
+    }
+    tokio::select! {
+        biased;
+        _ = signals.next() => Ok(0),
+        () = session.ended() => Err(CliError::SessionLost),
+    }
+}

@@ -1,0 +1,152 @@
+//! Runs a child process for no longer than a session is certain to last.
+
+use std::ffi::OsString;
+use std::future::poll_fn;
+use std::io::{self, IsTerminal};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command};
+use std::task::Poll;
+use std::time::Duration;
+
+use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{sleep, timeout};
+
+use super::error::CliError;
+use super::globals::{FENCE_ENV, GlobalCliOptions};
+use super::stderr::print_stderr;
+use crate::api::session::Fence;
+use crate::client::session::Session;
+use crate::output::CliCommandResult;
+
+/// The child is asked to stop when 1/N of the TTL is left.
+const TERMINATE_DIVISOR: u32 = 4;
+/// It is killed when 1/N is left.
+const KILL_DIVISOR: u32 = 20;
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The signals that would end this process, and that it passes on instead.
+pub(super) struct StopSignals(Vec<(Signal, unix::Signal)>);
+
+impl StopSignals {
+    pub(super) fn listen() -> Self {
+        let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+        Self(signals.map(|signal| (signal, listen_for(signal))).into())
+    }
+
+    pub(super) async fn next(&mut self) -> Signal {
+        poll_fn(|context| {
+            let came = self.0.iter_mut().find_map(|(signal, it)| it.poll_recv(context).is_ready().then_some(*signal));
+            came.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+fn listen_for(signal: Signal) -> unix::Signal {
+    unix::signal(SignalKind::from_raw(signal.as_raw())).expect("the signal can be caught")
+}
+
+/// Returns what shells report of a process that a signal has ended.
+pub(super) fn exit_code_for_signal(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}
+
+/// Closes the session of a command that has ended so, because others need not wait for its TTL.
+pub(super) async fn close_session_after(
+    code: Result<u8, CliError>,
+    session: Session,
+    globals: &GlobalCliOptions,
+) -> Result<CliCommandResult, CliError> {
+    if !matches!(code, Err(CliError::SessionLost))
+        && let Err(error) = session.close().await
+        && !globals.quiet
+    {
+        print_stderr(&format!("warning: the session lasts until its TTL has passed: {error}"));
+    }
+    Ok(CliCommandResult::CommandEnded { code: code? })
+}
+
+/// Returns the command's exit code.
+pub(super) async fn run_in_session(
+    words: &[OsString],
+    (session, fence): (&Session, Option<&Fence>),
+    mut signals: StopSignals,
+) -> Result<u8, CliError> {
+    let ttl = session.ttl();
+    // After an outage, the grant can come before the next keep-alive.
+    let recovered = async {
+        while session.time_left() <= ttl / TERMINATE_DIVISOR {
+            sleep(RECOVERY_POLL_INTERVAL).await;
+        }
+    };
+    timeout(ttl, recovered).await.or(Err(CliError::SessionLost))?;
+    let mut child = SupervisedChild::spawn(words, fence).map_err(|error| {
+        CliError::usage(format!("{} cannot be run: {error}", words[0].display()), "check the command after --")
+    })?;
+    loop {
+        tokio::select! {
+            biased;
+            () = child.wait_until_ended() => return Ok(child.reap()),
+            () = session.in_doubt(ttl / TERMINATE_DIVISOR) => break,
+            // The terminal sends these to the child itself.
+            signal = signals.next() => if child.has_own_group || ![Signal::INT, Signal::QUIT].contains(&signal) {
+                child.signal(signal);
+            },
+        }
+    }
+    child.signal(Signal::TERM);
+    let grace = session.time_left().saturating_sub(ttl / KILL_DIVISOR).min(ttl / TERMINATE_DIVISOR);
+    timeout(grace, child.wait_until_ended()).await.unwrap_or(());
+    child.signal(Signal::KILL);
+    child.reap();
+    Err(CliError::SessionLost)
+}
+
+struct SupervisedChild {
+    child: Child,
+    /// Signals then reach its own children too. With a terminal it must stay in the foreground group, to read from it.
+    has_own_group: bool,
+    child_ended: unix::Signal,
+}
+
+impl SupervisedChild {
+    fn spawn(words: &[OsString], fence: Option<&Fence>) -> io::Result<Self> {
+        let (has_own_group, child_ended) = (!io::stdin().is_terminal(), listen_for(Signal::CHILD));
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).envs(fence.map(|fence| (FENCE_ENV, fence.to_string())));
+        if has_own_group {
+            command.process_group(0);
+        }
+        kill_when_parent_dies(&mut command);
+        Ok(Self { child: command.spawn()?, has_own_group, child_ended })
+    }
+
+    fn signal(&self, signal: Signal) {
+        let send = if self.has_own_group { process::kill_process_group } else { process::kill_process };
+        if let Err(error) = send(Pid::from_child(&self.child), signal) {
+            tracing::warn!(%error, "the command cannot be sent a signal");
+        }
+    }
+
+    /// It does not reap the child, so that its id cannot be given to another process.
+    async fn wait_until_ended(&mut self) {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        while let Ok(None) = process::waitid(WaitId::Pid(Pid::from_child(&self.child)), options) {
+            self.child_ended.recv().await;
+        }
+    }
+
+    fn reap(&mut self) -> u8 {
+        let status = self.child.wait().expect("it is a child of this process");
+        status.signal().map(exit_code_for_signal).or_else(|| status.code()?.try_into().ok()).unwrap_or(u8::MAX)
+    }
+}
+
+/// Nothing would keep its session alive then, or stop it in time.
+#[expect(unsafe_code, reason = "only the child can ask for that")]
+fn kill_when_parent_dies(command: &mut Command) {
+    let ask = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
+    // SAFETY: it makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(ask) };
+}

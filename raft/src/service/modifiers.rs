@@ -1,0 +1,141 @@
+//! What a client may ask of any write: that it is fenced, that its keys are ephemeral, and that it takes effect once.
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use steadfast_codec::types::{ReleaseVersion, TtlMs};
+use steadfast_codec::{Encode, limits};
+use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
+use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
+use steadfast_state::entry::session::{Fence, SessionId};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Node;
+use crate::mutant::Mutant;
+use crate::node::api::{RequestError, RequestRefusal};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WriteModifiers {
+    /// The write is refused unless this grant of a lock still holds.
+    pub fence: Option<Fence>,
+    /// The keys that it writes are deleted when this session ends.
+    pub session: Option<SessionId>,
+    pub idempotency_key: Option<IdempotencyKey>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey {
+    text: Bytes,
+    /// A client may use a key again with a higher number, and so needs only one for each write in flight.
+    sequence: u64,
+    /// Which item of a batch it is for. Each is a request of its own.
+    item: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an idempotency key has 1 to {} bytes", limits::IDEMPOTENCY_KEY_BYTES_MAX)]
+pub struct InvalidIdempotencyKey;
+
+impl IdempotencyKey {
+    pub fn new(text: &[u8], sequence: u64) -> Result<Self, InvalidIdempotencyKey> {
+        let is_valid = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len());
+        is_valid.then(|| Self { text: Bytes::copy_from_slice(text), sequence, item: 0 }).ok_or(InvalidIdempotencyKey)
+    }
+
+    /// The hash is cryptographic, so that no user can find a key that names another's record.
+    fn id_for(&self, user: &String) -> u128 {
+        let hash = Sha256::digest((user, &self.text, self.item).to_bytes());
+        u128::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
+    }
+}
+
+impl Node {
+    /// Returns the handle for one item of a batch.
+    #[must_use]
+    pub fn for_batch_item(&self, index: usize) -> Self {
+        let Some(mut modifiers) = self.modifiers.as_deref().cloned() else { return self.clone() };
+        if let Some(key) = &mut modifiers.idempotency_key {
+            key.item = u32::try_from(index).expect("a batch is short");
+        }
+        self.with_modifiers(modifiers)
+    }
+
+    /// Adds the modifiers of this handle to a request. A batch's options must not be filled in yet.
+    pub(super) async fn add_modifiers(
+        &self,
+        request: &mut WriteRequest,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        self.check_release_0_3(deadline).await?;
+        let WriteModifiers { fence, session, idempotency_key } = self.modifiers.as_deref().cloned().unwrap_or_default();
+        let mut modifiers = RequestModifiers {
+            fence: fence.filter(|_| !Mutant::FenceIgnored.is_enabled()),
+            is_sequential: request.modifiers().is_sequential,
+            ..RequestModifiers::default()
+        };
+        if let Some(session) = session.filter(|_| !Mutant::EphemeralKeyStays.is_enabled()) {
+            modifiers.owner = Some(KeyOwner { session, restricted_to: self.restricted_user()? });
+        }
+        if modifiers.needs_coordinator() {
+            check_key_lengths(request, modifiers.is_sequential)?;
+        }
+        if let Some(key) = idempotency_key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) {
+            let idempotency = self.idempotency_for(&key, fingerprint(request, &modifiers));
+            self.check_key_unused_here(&idempotency)?;
+            modifiers.idempotency = Some(idempotency);
+        }
+        request.modifiers = modifiers.boxed();
+        Ok(())
+    }
+
+    fn idempotency_for(&self, key: &IdempotencyKey, fingerprint: u64) -> Idempotency {
+        let tuning = self.tuning();
+        let node_bytes_max = tuning.memory_bytes_max.map(|bytes| bytes / limits::IDEMPOTENCY_MEMORY_DIVISOR);
+        // Shard 0 has no keys.
+        let shards = self.inner.ctx.with_cluster_map(|map| map.shards().len().max(2) - 1);
+        Idempotency {
+            id: key.id_for(&self.user_name()),
+            sequence: key.sequence,
+            fingerprint,
+            ttl: TtlMs(u64::try_from(tuning.idempotency_ttl.as_millis()).expect("the setting is bounded")),
+            table_bytes_max: node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64,
+        }
+    }
+
+    /// A request's shard knows only the keys that were used on it. The replicas here tell of most others.
+    fn check_key_unused_here(&self, request: &Idempotency) -> Result<(), RequestError> {
+        if 0 < request.sequence {
+            return Ok(());
+        }
+        for shard in self.local_data_shards() {
+            let Some(now) = shard.time().current_log_time() else { continue };
+            if let Err(error @ IdempotencyError::KeyReused) =
+                shard.read_applied_state().state.idempotency().find(request, now)
+            {
+                return Err(RequestError::NotApplied(RequestRefusal::Idempotency(error)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The table of sessions holds the names of ephemeral keys.
+fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), RequestError> {
+    let suffix_bytes = if is_sequential { limits::SEQUENTIAL_SUFFIX_BYTES } else { 0 };
+    if request.written_keys().all(|key| key.as_bytes().len() + suffix_bytes <= limits::KEY_BYTES_MAX) {
+        return Ok(());
+    }
+    let why = format!("an ephemeral or sequential key has {} bytes at most", limits::KEY_BYTES_MAX);
+    Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }))
+}
+
+/// Hashes what a repeat must have in common with a request. Keys that it watches have new revisions by then.
+fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
+    let mut same = WriteRequest { modifiers: None, ..request.clone() };
+    if let Some(options) = same.batch_options_mut() {
+        *options = BatchExecutionContext { release: ReleaseVersion::V0_3, ..BatchExecutionContext::default() };
+        same.conditions.clear();
+    }
+    let session = modifiers.owner.as_ref().map(|owner| owner.session);
+    xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())
+}

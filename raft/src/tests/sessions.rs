@@ -1,0 +1,252 @@
+//! Sessions outlast failovers, a fence stops the writes of a holder that has lost its lock, ephemeral keys end with
+//! their session, and a write with an idempotency key counts once.
+
+use std::cell::Cell;
+use std::future::pending;
+
+use futures_util::future::join_all;
+use steadfast_codec::types::Database;
+use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::modifiers::IdempotencyError;
+use steadfast_state::entry::session::{ClaimState, Fence, LockName, LockRequest, SessionError, SessionId};
+
+use super::cross_shard::{bootstrap, isolate, leader_of, shard_of};
+use super::*;
+use crate::service::blocking::LockWait;
+use crate::service::modifiers::{IdempotencyKey, WriteModifiers};
+use crate::service::sessions::SessionTtl;
+
+const TTL: Duration = Duration::from_secs(2);
+
+fn deadline() -> Instant {
+    Instant::now() + PATIENCE
+}
+
+fn lock_name() -> LockName {
+    b"lock"[..].try_into().expect("it is short")
+}
+
+fn sessions_shard(hosts: &[SimHost]) -> ShardId {
+    shard_of(hosts, "{steadfast}")
+}
+
+async fn open(host: &SimHost, ttl: Duration) -> SessionId {
+    let ttl = SessionTtl::from_ms(ttl.as_secs() * 1_000).expect("it is valid");
+    host.node.open_session(ttl, deadline()).await.expect("the cluster serves").id
+}
+
+async fn acquire(host: &SimHost, session: SessionId, wait_max: Duration) -> Result<ClaimState, RequestError> {
+    let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
+    host.node.acquire_lock(request, (LockWait { wait_max, timeout: PATIENCE }, false), pending()).await
+}
+
+async fn acquire_fence(host: &SimHost, session: SessionId) -> Fence {
+    let state = acquire(host, session, Duration::from_secs(30)).await;
+    let Ok(ClaimState::Granted { token }) = state else { panic!("{state:?}") };
+    Fence { lock: lock_name(), token }
+}
+
+fn fenced(host: &SimHost, fence: Fence) -> Node {
+    host.node.with_modifiers(WriteModifiers { fence: Some(fence), ..WriteModifiers::default() })
+}
+
+fn ephemeral(host: &SimHost, session: SessionId) -> Node {
+    host.node.with_modifiers(WriteModifiers { session: Some(session), ..WriteModifiers::default() })
+}
+
+async fn run(node: &Node, words: &[&str]) -> Result<RedisReply, RequestError> {
+    let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
+    let call = node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid");
+    Ok(node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline()).await?.body.remove(0))
+}
+
+async fn count_existing(host: &SimHost, keys: &[&str]) -> RedisReply {
+    run(&host.node, &[&["EXISTS"], keys].concat()).await.expect("the cluster serves")
+}
+
+fn is_refused<T>(result: &Result<T, RequestError>, error: SessionError) -> bool {
+    result.as_ref().err() == Some(&RequestError::NotApplied(RequestRefusal::Session(error)))
+}
+
+#[test]
+fn session_outlasts_a_loss_of_the_quorum_and_then_expires() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        let id = open(&hosts[0], TTL).await;
+        sleep(TTL - Duration::from_millis(200)).await;
+        (0..3).for_each(|host| isolate(&fabric, 3, host));
+        sleep(3 * TTL).await;
+        fabric.heal_all();
+        hosts[0].node.inspect_session(id, deadline()).await.expect("no session ends in an outage");
+        sleep(TTL / 2).await;
+        hosts[0].node.inspect_session(id, deadline()).await.expect("it has a whole TTL");
+        sleep(2 * TTL).await;
+        assert!(is_refused(&hosts[0].node.inspect_session(id, deadline()).await, SessionError::NoSession));
+    });
+}
+
+#[test]
+fn waiters_at_any_node_are_served_in_order_across_a_failover() {
+    // One of the nodes has no replica of the shard.
+    with_hosts(4, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        let leader = leader_of(&hosts, sessions_shard(&hosts));
+        let others: Vec<_> = (0..4).filter(|host| *host != leader).map(|host| &hosts[host]).collect();
+        let holder = open(others[0], 30 * TTL).await;
+        let first = acquire_fence(others[0], holder).await;
+        let impatient = open(others[0], TTL).await;
+        assert_eq!(acquire(others[0], impatient, TTL / 4).await, Ok(ClaimState::NotQueued));
+        let turn = Cell::new((0, first.token));
+        let waiter = async |number: u32| {
+            let host = others[number as usize % 3];
+            sleep(number * Duration::from_millis(100)).await;
+            let session = open(host, 30 * TTL).await;
+            let token = acquire_fence(host, session).await.token;
+            let (its_turn, before) = turn.replace((number + 1, token));
+            assert!(its_turn == number && before < token);
+            host.node.close_session(session, deadline()).await.expect("it is alive");
+        };
+        let fail_and_release = async {
+            sleep(Duration::from_secs(1)).await;
+            isolate(&fabric, 4, leader);
+            others[1].node.release_lock(lock_name(), holder, deadline()).await.expect("a failover is a pause");
+        };
+        tokio::join!(join_all((0..6).map(waiter)), fail_and_release);
+    });
+}
+
+/// Workers read a counter and write it back under a lock. Some pause in between until their sessions have expired.
+/// Returns how many of their acknowledged increments are lost.
+async fn count_lost_updates(hosts: &[SimHost], key: &str, is_fenced: bool) -> usize {
+    let read = async |host| get_value(host, key).await.map_or(0, |it| str::from_utf8(&it).unwrap().parse().unwrap());
+    let worker = async |number: u32| {
+        let host = &hosts[number as usize % hosts.len()];
+        sleep(number * Duration::from_millis(100)).await;
+        let session = open(host, if number == 0 { TTL } else { 30 * TTL }).await;
+        let fence = acquire_fence(host, session).await;
+        let count: usize = read(host).await;
+        if number == 0 {
+            sleep(2 * TTL).await;
+        }
+        let node = if is_fenced { fenced(host, fence) } else { host.node.clone() };
+        let written = node.write(put_command(key, count + 1), deadline()).await;
+        assert_eq!(is_refused(&written, SessionError::Fenced), is_fenced && number == 0, "{written:?}");
+        assert_eq!(host.node.close_session(session, deadline()).await.is_ok(), number != 0);
+        usize::from(written.is_ok())
+    };
+    let before: usize = read(&hosts[0]).await;
+    before + join_all((0..4).map(worker)).await.iter().sum::<usize>() - read(&hosts[0]).await
+}
+
+#[test]
+fn paused_holder_loses_updates_unless_its_writes_are_fenced() {
+    with_hosts(3, |hosts, _| async move {
+        let keys = bootstrap(&hosts).await;
+        let (near, far): (Vec<_>, Vec<_>) =
+            keys.into_iter().partition(|key| shard_of(&hosts, key) == sessions_shard(&hosts));
+        assert_eq!(count_lost_updates(&hosts, far[0], false).await, 3);
+        for key in [near[0], far[0]] {
+            assert_eq!(count_lost_updates(&hosts, key, true).await, 0);
+        }
+    });
+}
+
+#[test]
+fn no_fenced_write_takes_effect_after_its_lock_is_released() {
+    with_hosts(3, |hosts, fabric| async move {
+        let keys = bootstrap(&hosts).await;
+        let key = keys.into_iter().find(|key| shard_of(&hosts, key) != sessions_shard(&hosts)).expect("there are five");
+        fabric.set_latency(Duration::from_millis(1), Duration::from_millis(6));
+        let (session, mut outcomes) = (open(&hosts[0], 30 * TTL).await, Vec::new());
+        for round in 0..24 {
+            let node = fenced(&hosts[round % 3], acquire_fence(&hosts[0], session).await);
+            let write = async {
+                sleep(Duration::from_millis(20)).await;
+                node.write(put_command(key, round), deadline()).await
+            };
+            let release_and_read = async {
+                sleep(Duration::from_millis(3 * round as u64)).await;
+                hosts[1].node.release_lock(lock_name(), session, deadline()).await.expect("it holds it");
+                get_value(&hosts[2], key).await
+            };
+            let (written, seen) = tokio::join!(write, release_and_read);
+            assert!(written.is_ok() || is_refused(&written, SessionError::Fenced), "{written:?}");
+            assert_eq!(written.is_ok(), seen == Some(round.to_string().into()), "round {round}");
+            outcomes.push(written.is_ok());
+        }
+        assert!(outcomes.contains(&true) && outcomes.contains(&false));
+    });
+}
+
+#[test]
+fn ephemeral_keys_vanish_together_and_with_their_locks_unless_they_were_overwritten() {
+    with_hosts(4, |hosts, _| async move {
+        let keys = bootstrap(&hosts).await;
+        for is_closed in [true, false] {
+            let session = open(&hosts[0], TTL).await;
+            let fence = acquire_fence(&hosts[0], session).await;
+            for (host, key) in hosts.iter().cycle().zip(keys) {
+                ephemeral(host, session).write(put_command(key, 1), deadline()).await.expect("it is alive");
+            }
+            hosts[1].node.write(put_command(keys[0], 2), deadline()).await.expect("the cluster serves");
+            if is_closed {
+                hosts[2].node.close_session(session, deadline()).await.expect("it is alive");
+            }
+            let opened = Instant::now();
+            loop {
+                let holder =
+                    hosts[3].node.inspect_lock(lock_name(), deadline()).await.expect("it serves").first_token();
+                match count_existing(&hosts[3], &keys).await {
+                    RedisReply::Integer(1) => break,
+                    count => assert_eq!((count, holder, is_closed), (RedisReply::Integer(6), fence.token, false)),
+                }
+                assert!(opened.elapsed() < 2 * TTL);
+                sleep(Duration::from_millis(20)).await;
+            }
+            let late = ephemeral(&hosts[0], session).write(put_command(keys[0], 3), deadline()).await;
+            assert!(is_refused(&late, SessionError::NoSession));
+            assert_eq!(get_value(&hosts[0], keys[0]).await, Some("2".into()));
+        }
+    });
+}
+
+#[test]
+fn session_at_its_limit_of_keys_forgets_those_that_are_gone() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap(&hosts).await;
+        let node = ephemeral(&hosts[0], open(&hosts[0], 30 * TTL).await);
+        let names: Vec<_> = (0..limits::SESSION_KEYS_MAX).map(|number| format!("k{number}")).collect();
+        let pairs = names.iter().flat_map(|name| [name.as_str(), "v"]);
+        assert_eq!(run(&node, &Vec::from_iter(["MSET"].into_iter().chain(pairs))).await, Ok(RedisReply::Done));
+        assert!(is_refused(&run(&node, &["SET", "more", "v"]).await, SessionError::TooManyKeys));
+        assert_eq!(count_existing(&hosts[1], &["more"]).await, RedisReply::Integer(0));
+        run(&hosts[1].node, &["DEL", "k7"]).await.expect("the cluster serves");
+        assert_eq!(run(&node, &["SET", "more", "v"]).await, Ok(RedisReply::Done));
+    });
+}
+
+#[test]
+fn write_with_an_idempotency_key_counts_once_on_any_shards_at_any_node_and_across_a_failover() {
+    with_hosts(4, |hosts, fabric| async move {
+        let [a, b, c, d, ..] = bootstrap(&hosts).await;
+        let script = "redis.call('INCR', ARGV[1]) return redis.call('INCR', KEYS[1])";
+        let requests: [&[&str]; 4] =
+            [&["INCR", a], &["EVAL", script, "1", b, b], &["EVAL", script, "1", c, d], &["MSETNX", "x", "1", "y", "1"]];
+        let send = async |host: usize, key: usize, words| {
+            let idempotency_key = IdempotencyKey::new(&key.to_be_bytes(), 0).ok();
+            run(&hosts[host].node.with_modifiers(WriteModifiers { idempotency_key, ..Default::default() }), words).await
+        };
+        let leader = leader_of(&hosts, shard_of(&hosts, a));
+        for round in 0..2 {
+            for (key, (words, first)) in requests.into_iter().zip([1, 2, 1, 1]).enumerate() {
+                let replies = join_all((0..4).filter(|host| *host != leader).map(|host| send(host, key, words))).await;
+                assert_eq!(replies, vec![Ok(RedisReply::Integer(first)); 3], "{words:?} in round {round}");
+            }
+            isolate(&fabric, 4, leader);
+        }
+        let other = (leader + 1) % 4;
+        let reused = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused));
+        assert_eq!(send(other, 0, &["DECR", a]).await, Err(reused));
+        assert_eq!(get_value(&hosts[other], d).await, Some("1".into()));
+    });
+}

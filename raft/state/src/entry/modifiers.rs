@@ -1,0 +1,92 @@
+//! What a request may carry besides its conditions and commands. Since 0.3.
+
+use bytes::Bytes;
+use steadfast_codec::layout;
+use steadfast_codec::types::{LogTime, Revision, TtlMs};
+
+use super::session::{Fence, SessionId};
+
+/// They are looked at in this order, and all before the request's conditions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RequestModifiers {
+    pub idempotency: Option<Idempotency>,
+    /// Unless this holds, the request is aborted.
+    pub fence: Option<Fence>,
+    /// The keys that it writes are deleted when this session ends. Only a coordinator runs such a request.
+    pub owner: Option<KeyOwner>,
+    /// Its one command is a put, whose key gets a growing suffix. Only a coordinator runs such a request.
+    pub is_sequential: bool,
+    /// Only in the writes that replace a script: the record of that script's request.
+    pub record: Option<IdempotencyRecord>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyOwner {
+    pub session: SessionId,
+    /// The user whose session it must be. `None`: anyone's.
+    pub restricted_to: Option<String>,
+}
+
+/// Makes a request take effect once, however often it is [sent](crate::idempotency).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Idempotency {
+    /// A hash of the user and the idempotency key.
+    pub id: u128,
+    /// A request with a higher one may reuse the key.
+    pub sequence: u64,
+    /// A hash of the request.
+    pub fingerprint: u64,
+    /// How long its record is kept.
+    pub ttl: TtlMs,
+    /// It is refused if the shard's records already take this much.
+    pub table_bytes_max: u64,
+}
+
+/// What a shard remembers of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyRecord {
+    pub(crate) id: u128,
+    pub(crate) deadline: LogTime,
+    pub(crate) sequence: u64,
+    pub(crate) fingerprint: u64,
+    /// The shard's revision and time after the request.
+    pub(crate) revision: Revision,
+    pub(crate) log_time: LogTime,
+    /// Its encoded result. Empty: that was too large.
+    pub(crate) result: Bytes,
+}
+
+/// Why a request with an idempotency key was not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IdempotencyError {
+    #[error("the idempotency key was used for another request")]
+    KeyReused,
+    #[error("the replies that are kept for idempotency keys have used up their memory")]
+    TableFull,
+    #[error("it has run before, and its reply was too large to be kept")]
+    ReplyNotKept,
+}
+
+impl RequestModifiers {
+    pub(crate) const NONE: Self =
+        Self { idempotency: None, fence: None, owner: None, is_sequential: false, record: None };
+
+    /// Returns them as a request holds them.
+    pub fn boxed(self) -> Option<Box<Self>> {
+        (self != Self::NONE).then(|| self.into())
+    }
+
+    pub fn needs_coordinator(&self) -> bool {
+        self.owner.is_some() || self.is_sequential
+    }
+
+    pub(crate) fn needs_sessions(&self) -> bool {
+        self.fence.is_some() || self.needs_coordinator()
+    }
+}
+
+layout!(struct RequestModifiers { idempotency, fence, owner, is_sequential, record });
+layout!(struct KeyOwner { session, restricted_to });
+layout!(struct Idempotency { id, sequence, fingerprint, ttl, table_bytes_max });
+layout!(struct IdempotencyRecord { id, deadline, sequence, fingerprint, revision, log_time, result });
+layout!(enum IdempotencyError, "idempotency error" { 1 => KeyReused, 2 => TableFull, 3 => ReplyNotKept });

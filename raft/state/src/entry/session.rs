@@ -1,0 +1,314 @@
+//! Commands about sessions and their locks, and their results. [`crate::sessions`] runs them.
+
+use std::fmt;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use steadfast_codec::types::{Key, LeaderTerm, Revision, TtlMs};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, LIST32, layout, limits};
+
+/// The hash tag of the slot whose shard keeps all sessions.
+const ROUTING_TAG: &str = "{steadfast}";
+
+/// Returns the key that routes session commands. Nothing is stored under it.
+pub fn routing_key() -> &'static Key {
+    static KEY: LazyLock<Key> = LazyLock::new(|| key_in_routing_slot(""));
+    &KEY
+}
+
+/// Returns the key whose waiters are woken when a session is granted a lock, leaves a queue or ends.
+pub fn session_wakeup_key(id: SessionId) -> Key {
+    key_in_routing_slot(&format!("session {id}"))
+}
+
+/// Returns the key whose waiters are woken when the holders of a lock change.
+pub fn lock_wakeup_key(name: &LockName) -> Key {
+    key_in_routing_slot(&format!("lock {name}"))
+}
+
+fn key_in_routing_slot(name: &str) -> Key {
+    Key::try_from(Bytes::from([ROUTING_TAG, name].concat())).expect("the name of a lock is short")
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SessionId(pub u64);
+
+/// Text of 1 to [`limits::LOCK_NAME_BYTES_MAX`] bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockName(String);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the name of a lock is 1 to {} bytes of UTF-8", limits::LOCK_NAME_BYTES_MAX)]
+pub struct InvalidLockName;
+
+/// The condition that a grant of a lock still holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fence {
+    pub lock: LockName,
+    pub token: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionCommand {
+    /// The user whose sessions it may touch. `None`: anyone's.
+    pub restricted_to: Option<String>,
+    pub operation: SessionOperation,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionOperation {
+    Open {
+        ttl: TtlMs,
+        user: String,
+    },
+    KeepAlive(SessionId),
+    /// Ends a session, and releases its locks. If it has ephemeral keys, only a coordinator can run this.
+    Close(SessionId),
+    /// The same, unless it was kept alive since a check found that its time is up.
+    CloseExpired(SessionId),
+    /// Ends the sessions whose time is up, except those with ephemeral keys. Only the shard's leader sends it, with its term.
+    Expire(LeaderTerm),
+    Inspect(SessionId),
+    List {
+        after: SessionId,
+    },
+    /// Joins the queue of a lock. A session has one place in it, so a repeat changes nothing.
+    Acquire {
+        request: LockRequest,
+        /// If not, it joins only to be granted the lock at once.
+        may_wait: bool,
+    },
+    /// Gives up a lock, or the place in its queue.
+    Release {
+        lock: LockName,
+        session: SessionId,
+    },
+    /// Leaves the queue, unless the lock was granted meanwhile.
+    StopWaiting {
+        lock: LockName,
+        session: SessionId,
+    },
+    InspectClaim {
+        lock: LockName,
+        session: SessionId,
+    },
+    InspectLock(LockName),
+    /// Records a session's ephemeral keys. One with revision 0 is forgotten. This and the next two are a coordinator's.
+    SetKeys {
+        session: SessionId,
+        keys: Vec<EphemeralKey>,
+    },
+    ListKeys(SessionId),
+    /// Takes a number for a sequential key.
+    NextNumber,
+}
+
+/// It belongs to its session for as long as it has this revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EphemeralKey {
+    pub key: Key,
+    pub revision: Revision,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockRequest {
+    pub lock: LockName,
+    pub session: SessionId,
+    /// How many sessions may hold it at once: 1 is exclusive. Only those that name the same number share it.
+    pub permits: u16,
+    /// What observers see of its holder, such as the address of a leader.
+    pub value: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionResult {
+    Done,
+    Session(SessionInfo),
+    Sessions(Vec<SessionInfo>),
+    Claim(ClaimState),
+    Lock(LockInfo),
+    Keys(Vec<EphemeralKey>),
+    Number(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionInfo {
+    pub id: SessionId,
+    pub ttl: TtlMs,
+    pub user: String,
+    pub expires_in_ms: u64,
+    /// The first of the locks that it holds or waits for. Only [`SessionOperation::Inspect`] lists them.
+    pub locks: Vec<LockName>,
+    /// The same for its ephemeral keys, some of which may have been overwritten or deleted.
+    pub keys: Vec<Key>,
+}
+
+/// Where a session stands with a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimState {
+    NotQueued,
+    Waiting { token: u64 },
+    Granted { token: u64 },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LockInfo {
+    pub holder_count: u64,
+    pub waiter_count: u64,
+    /// The first of each, in order of arrival.
+    pub holders: Vec<LockClaim>,
+    pub waiters: Vec<LockClaim>,
+}
+
+/// A place in the queue of a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockClaim {
+    /// Orders the queue, and is the fencing token once it is granted.
+    pub token: u64,
+    pub is_granted: bool,
+    pub session: SessionId,
+    pub permits: u16,
+    pub value: String,
+}
+
+/// Why a command or a fenced write changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SessionError {
+    #[error("the session has ended, or never existed")]
+    NoSession,
+    #[error("the session belongs to another user")]
+    OtherUser,
+    #[error("the session neither holds the lock nor waits for it")]
+    NotQueued,
+    #[error("the session already holds or awaits the lock in another mode, or with another value")]
+    OtherClaim,
+    #[error("a session holds or awaits {} locks at most", limits::SESSION_LOCKS_MAX)]
+    TooManyLocks,
+    #[error("sessions and the queues of locks are at their limit of {} bytes", limits::SESSION_TABLE_BYTES_MAX)]
+    TableFull,
+    #[error("the lock is not held with this fencing token")]
+    Fenced,
+    #[error("a session has {} ephemeral keys at most", limits::SESSION_KEYS_MAX)]
+    TooManyKeys,
+    /// Clients never see this and the next.
+    #[error("the session has ephemeral keys")]
+    HasKeys,
+    #[error("the session was kept alive")]
+    NotExpired,
+}
+
+impl From<SessionOperation> for SessionCommand {
+    fn from(operation: SessionOperation) -> Self {
+        Self { restricted_to: None, operation }
+    }
+}
+
+impl SessionOperation {
+    pub(crate) fn is_read_only(&self) -> bool {
+        matches!(
+            self,
+            Self::Inspect(_) | Self::List { .. } | Self::InspectClaim { .. } | Self::InspectLock(_) | Self::ListKeys(_)
+        )
+    }
+}
+
+impl SessionResult {
+    pub(crate) fn approx_bytes(&self) -> usize {
+        self.encoded_len()
+    }
+}
+
+impl LockInfo {
+    /// Returns the token of its first holder, or 0.
+    pub fn first_token(&self) -> u64 {
+        self.holders.first().map_or(0, |holder| holder.token)
+    }
+}
+
+impl LockName {
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<&[u8]> for LockName {
+    type Error = InvalidLockName;
+
+    fn try_from(name: &[u8]) -> Result<Self, InvalidLockName> {
+        let name = str::from_utf8(name).ok().filter(|it| (1..=limits::LOCK_NAME_BYTES_MAX).contains(&it.len()));
+        name.map(|name| Self(name.to_owned())).ok_or(InvalidLockName)
+    }
+}
+
+impl fmt::Display for LockName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+impl Encode for LockName {
+    fn put(&self, out: &mut impl ByteSink) {
+        self.0.put(out);
+    }
+}
+
+impl Decode for LockName {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let name: String = input.read()?;
+        name.as_bytes().try_into().or(Err(DecodeError::OutOfBounds { what: "name of a lock" }))
+    }
+}
+
+layout!(struct SessionId { 0 });
+layout!(struct Fence { lock, token });
+layout!(struct SessionCommand { restricted_to, operation });
+layout!(enum SessionOperation, "session operation" {
+    1 => Open { ttl, user },
+    2 => KeepAlive(session),
+    3 => Close(session),
+    4 => Expire(term),
+    5 => Inspect(session),
+    6 => List { after },
+    7 => Acquire { request, may_wait },
+    8 => Release { lock, session },
+    9 => StopWaiting { lock, session },
+    10 => InspectClaim { lock, session },
+    11 => InspectLock(lock),
+    12 => CloseExpired(session),
+    13 => SetKeys { session, keys: LIST32 },
+    14 => ListKeys(session),
+    15 => NextNumber,
+});
+layout!(struct EphemeralKey { key, revision });
+layout!(struct LockRequest { lock, session, permits, value });
+layout!(enum SessionResult, "session result" {
+    0 => Done,
+    1 => Session(session),
+    2 => Sessions(sessions),
+    3 => Claim(state),
+    4 => Lock(lock),
+    5 => Keys(keys),
+    6 => Number(number),
+});
+layout!(struct SessionInfo { id, ttl, user, expires_in_ms, locks, keys });
+layout!(enum ClaimState, "state of a claim" { 0 => NotQueued, 1 => Waiting { token }, 2 => Granted { token } });
+layout!(struct LockInfo { holder_count, waiter_count, holders, waiters });
+layout!(struct LockClaim { token, is_granted, session, permits, value });
+layout!(enum SessionError, "session error" {
+    1 => NoSession,
+    2 => OtherUser,
+    3 => NotQueued,
+    4 => OtherClaim,
+    5 => TooManyLocks,
+    6 => TableFull,
+    7 => Fenced,
+    8 => TooManyKeys,
+    9 => HasKeys,
+    10 => NotExpired,
+});

@@ -1,0 +1,147 @@
+//! The results of requests with an idempotency key (decision 39). A record is in the shard of its request's first key,
+//! and is written at the same instant as that request's effects.
+//!
+//! ```text
+//!   1 | id | the rest of the record
+//!   2 | deadline | id
+//! ```
+
+use bytes::{Bytes, BytesMut};
+use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, limits};
+
+use crate::entry::call::RedisReply;
+use crate::entry::codec::AnyWriteResult;
+use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
+use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
+use crate::entry::request::WriteRequest;
+use crate::limit::{NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS};
+use crate::values::sequence::{ItemSequence, SequenceIter};
+
+const RECORD: u8 = 1;
+const DEADLINE: u8 = 2;
+/// Bytes counted for each item besides its own: its offset, and its share of the tree.
+const ITEM_OVERHEAD_BYTES: u64 = 12;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IdempotencyTable(ItemSequence);
+
+impl IdempotencyTable {
+    pub fn bytes(&self) -> u64 {
+        self.0.bytes() + self.0.len() as u64 * ITEM_OVERHEAD_BYTES
+    }
+
+    /// Returns the record of the request, if it has run before. An error: it must not run.
+    pub fn find(&self, request: &Idempotency, now: LogTime) -> Result<Option<IdempotencyRecord>, IdempotencyError> {
+        match self.get(request.id) {
+            None if request.table_bytes_max <= self.bytes() => Err(IdempotencyError::TableFull),
+            None => Ok(None),
+            Some(record) if record.deadline <= now || record.sequence < request.sequence => Ok(None),
+            Some(record) if (record.sequence, record.fingerprint) == (request.sequence, request.fingerprint) => {
+                Ok(Some(record))
+            }
+            Some(_) => Err(IdempotencyError::KeyReused),
+        }
+    }
+
+    pub(crate) fn put(&mut self, record: &IdempotencyRecord) {
+        if let Some(replaced) = self.get(record.id) {
+            self.remove((DEADLINE, replaced.deadline, replaced.id));
+        }
+        self.0.upsert_sorted(&(RECORD, record).to_bytes(), (RECORD, record.id).encoded_len());
+        self.0.insert_sorted(&(DEADLINE, record.deadline, record.id).to_bytes());
+    }
+
+    /// Removes as many as an entry can add.
+    pub(crate) fn remove_expired(&mut self, now: LogTime) {
+        if self.0.is_empty() {
+            return;
+        }
+        // Half of the items are deadlines, and they come last.
+        let first = self.0.len() / 2;
+        let deadlines = self.0.range(first..self.0.len()).map(|item| decode::<(u8, LogTime, u128)>(item.bytes()));
+        let expired = deadlines.take(limits::ENTRY_COMMANDS_MAX).take_while(|(_, deadline, _)| *deadline <= now);
+        let ids: Vec<_> = expired.map(|(_, _, id)| id).collect();
+        if !ids.is_empty() {
+            self.0.remove(first..first + ids.len());
+            ids.into_iter().for_each(|id| self.remove((RECORD, id)));
+        }
+    }
+
+    /// Returns the items that a snapshot holds: the deadlines follow from them.
+    pub(crate) fn encoded_records(&self) -> SequenceIter<'_> {
+        self.0.range(0..self.0.len() / 2)
+    }
+
+    pub(crate) fn load(&mut self, item: &[u8]) -> Result<(), DecodeError> {
+        <(u8, IdempotencyRecord)>::from_bytes(item).map(|(_, record)| self.put(&record))
+    }
+
+    fn get(&self, id: u128) -> Option<IdempotencyRecord> {
+        self.0.search(&(RECORD, id).to_bytes()).1.map(|item| decode::<(u8, _)>(item.bytes()).1)
+    }
+
+    fn remove(&mut self, prefix: impl Encode) {
+        let (at, item) = self.0.search(&prefix.to_bytes());
+        assert!(item.is_some(), "both items of a record are written together");
+        self.0.remove(at..at + 1);
+    }
+}
+
+fn decode<T: Decode>(item: &[u8]) -> T {
+    T::from_bytes(item).expect("it was encoded here")
+}
+
+impl IdempotencyRecord {
+    /// Returns the record of a request after which the shard had this revision and time. `None`: it has no idempotency
+    /// key, or it has changed nothing and may run again.
+    pub(crate) fn of(
+        request: &WriteRequest,
+        result: &WriteResult,
+        has_written: bool,
+        (revision, log_time): (Revision, LogTime),
+    ) -> Option<Self> {
+        let Idempotency { id, sequence, fingerprint, ttl, .. } = request.modifiers().idempotency?;
+        (has_written || is_final(request, result)).then(|| {
+            let deadline = LogTime(log_time.0.saturating_add(ttl.0));
+            Self { id, deadline, sequence, fingerprint, revision, log_time, result: encode_for_replay(result) }
+        })
+    }
+
+    pub(crate) fn result(&self) -> WriteResult {
+        let kept = AnyWriteResult.get(&mut self.result.clone());
+        kept.unwrap_or_else(|_| WriteResult::refused(IdempotencyError::ReplyNotKept))
+    }
+}
+
+fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
+    // The node sends these again, with more room or time, or to a coordinator.
+    let is_retried = |reply: &RedisReply| {
+        reply.is_too_large() || reply.failure().is_some_and(|it| [NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS].contains(it))
+    };
+    match result {
+        WriteResult::Aborted { reason, .. } => !matches!(reason, AbortReason::Session(_)),
+        // A client whose watched keys have changed reads them and tries again.
+        WriteResult::ConditionFailed { .. } => request.batch_options().is_none(),
+        WriteResult::Executed { .. } => !result.call_replies().next().is_some_and(is_retried),
+    }
+}
+
+fn encode_for_replay(result: &WriteResult) -> Bytes {
+    let mut encoded = BytesMut::new();
+    if result.approx_bytes() <= limits::IDEMPOTENCY_REPLY_BYTES_MAX {
+        let mut result = result.clone();
+        if let WriteResult::Executed { results, .. } = &mut result {
+            results.iter_mut().for_each(drop_published_messages);
+        }
+        AnyWriteResult.put(&result, &mut encoded);
+    }
+    encoded.freeze()
+}
+
+/// A repeat must not publish what a script has published.
+fn drop_published_messages(result: &mut KeyCommandResult) {
+    if let KeyCommandResult::Output(RedisReply::WithMessages(reply, _)) = result {
+        *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));
+    }
+}

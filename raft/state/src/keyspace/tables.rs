@@ -1,0 +1,23 @@
+//! Changes to what a shard keeps beside its keys. They count as mutations, so that a commit across shards logs them, and
+//! notices that its fence may have been released.
+
+use super::{AppliedKeyChanges, Keyspace};
+use crate::entry::modifiers::IdempotencyRecord;
+use crate::entry::session::{SessionCommand, SessionError, SessionResult};
+
+impl Keyspace {
+    pub(crate) fn run_session_command(
+        &mut self,
+        command: &SessionCommand,
+        changes: &mut AppliedKeyChanges,
+    ) -> Result<SessionResult, SessionError> {
+        let result = self.sessions.run(command, self.now, &mut changes.wakeups)?;
+        self.applied.0 += u64::from(!command.operation.is_read_only());
+        Ok(result)
+    }
+
+    pub(crate) fn put_coordinators_record(&mut self, record: &IdempotencyRecord) {
+        self.idempotency.put(record);
+        self.applied.0 += 1;
+    }
+}

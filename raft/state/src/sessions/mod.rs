@@ -1,0 +1,310 @@
+//! Sessions, their locks and the names of their ephemeral keys (decision 38). One shard keeps them all.
+//!
+//! # Invariants
+//!
+//! 1. A session ends only when it is closed, or after a whole TTL in which one leader has committed entries without
+//!    interruption and none has kept it alive.
+//! 2. Each claim on a lock, and each ephemeral key, is that of a live session.
+//! 3. A lock's claims are ordered by token. Those that are granted come first, and the next is granted as soon as it can
+//!    share the lock with them.
+//! 4. Ids and tokens only grow, and are at least the microseconds of log time: a new cluster does not repeat an old one's.
+
+use std::ops::Range;
+
+use steadfast_codec::types::{Key, LeaderTerm, LogTime};
+use steadfast_codec::{layout, limits};
+
+use self::records::{Session, SessionRecords};
+use crate::entry::session::{
+    ClaimState, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, SessionCommand, SessionError,
+    SessionId, SessionInfo, SessionOperation, SessionResult, lock_wakeup_key, session_wakeup_key,
+};
+
+pub(crate) mod records;
+
+/// A longer gap between two checks for expiry counts as an outage.
+const OUTAGE_MS_MIN: u64 = 1_000;
+/// A session lasts 1/N longer than its TTL, since log time may run 5 % fast (decision 5).
+const CLOCK_MARGIN_DIVISOR: u64 = 16;
+/// Most sessions that one check ends.
+const EXPIRED_PER_CHECK_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionTable {
+    pub(crate) header: SessionTableHeader,
+    pub(crate) records: SessionRecords,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SessionTableHeader {
+    last_id: u64,
+    /// The last check for expiry.
+    checked_at: LogTime,
+    checked_term: LeaderTerm,
+    /// The end of the last failover or outage. Each session has a whole TTL from then.
+    available_since: LogTime,
+}
+
+layout!(struct SessionTableHeader { last_id, checked_at, checked_term, available_since });
+
+impl SessionTable {
+    /// Whether there has never been a session.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.header == SessionTableHeader::default()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.records.bytes()
+    }
+
+    /// Returns the sessions whose time is up, and that a coordinator must close because they have ephemeral keys.
+    pub fn expired_with_keys(&self) -> impl Iterator<Item = SessionId> {
+        self.records.has_keys().then(|| self.expired()).into_iter().flatten().filter(|id| self.has_keys(*id))
+    }
+
+    pub(crate) fn check_fence(&self, Fence { lock, token }: &Fence) -> Result<(), SessionError> {
+        self.records.claim(lock, *token).filter(|claim| claim.is_granted).map(drop).ok_or(SessionError::Fenced)
+    }
+
+    pub fn claim_state(&self, lock: &LockName, session: SessionId) -> Result<ClaimState, SessionError> {
+        self.records.session(session).ok_or(SessionError::NoSession)?;
+        Ok(match self.records.claim_of(lock, session) {
+            None => ClaimState::NotQueued,
+            Some(LockClaim { token, is_granted: false, .. }) => ClaimState::Waiting { token },
+            Some(LockClaim { token, .. }) => ClaimState::Granted { token },
+        })
+    }
+
+    /// Runs a command, and adds to `wakeups` the keys of those who may wait for it. If it fails, nothing has changed.
+    pub(crate) fn run(
+        &mut self,
+        command: &SessionCommand,
+        now: LogTime,
+        wakeups: &mut Vec<Key>,
+    ) -> Result<SessionResult, SessionError> {
+        let is_visible = |session: &Session| command.restricted_to.as_ref().is_none_or(|user| *user == session.user);
+        let session = |id: &SessionId| {
+            let session = self.records.session(*id).ok_or(SessionError::NoSession)?;
+            Some(session).filter(is_visible).ok_or(SessionError::OtherUser)
+        };
+        Ok(match &command.operation {
+            SessionOperation::Open { ttl, user } => {
+                self.check_room()?;
+                let id = SessionId(self.next_id(now));
+                self.renew(Session { id, ttl: *ttl, renewed_at: now, user: user.clone() }, now)
+            }
+            SessionOperation::KeepAlive(id) => self.renew(session(id)?, now),
+            SessionOperation::CloseExpired(id) if !self.is_expired(&session(id)?) => {
+                return Err(SessionError::NotExpired);
+            }
+            SessionOperation::Close(id) | SessionOperation::CloseExpired(id) => self.close(session(id)?.id, wakeups)?,
+            SessionOperation::Expire(term) => {
+                self.expire(*term, now, wakeups);
+                SessionResult::Done
+            }
+            SessionOperation::Inspect(id) => SessionResult::Session(self.inspect(session(id)?, now)),
+            SessionOperation::List { after } => {
+                let sessions = self.records.sessions_from(SessionId(after.0.saturating_add(1))).filter(is_visible);
+                let page = sessions.take(limits::SESSION_PAGE_ITEMS_MAX);
+                SessionResult::Sessions(page.map(|session| self.describe(session, now)).collect())
+            }
+            SessionOperation::Acquire { request, may_wait } => {
+                session(&request.session)?;
+                self.acquire(request, *may_wait, now, wakeups)?;
+                SessionResult::Claim(self.claim_state(&request.lock, request.session)?)
+            }
+            SessionOperation::Release { lock, session: id } => {
+                let claim = self.records.claim_of(lock, session(id)?.id).ok_or(SessionError::NotQueued)?;
+                self.leave_queue(lock, &claim, wakeups);
+                self.grant_next(lock, wakeups);
+                SessionResult::Done
+            }
+            SessionOperation::StopWaiting { lock, session: id } => {
+                if let Some(claim) = self.records.claim_of(lock, session(id)?.id).filter(|it| !it.is_granted) {
+                    self.leave_queue(lock, &claim, wakeups);
+                    self.grant_next(lock, wakeups);
+                }
+                SessionResult::Claim(self.claim_state(lock, *id)?)
+            }
+            SessionOperation::InspectClaim { lock, session: id } => {
+                SessionResult::Claim(self.claim_state(lock, session(id)?.id)?)
+            }
+            SessionOperation::InspectLock(lock) => SessionResult::Lock(self.describe_lock(lock)),
+            SessionOperation::SetKeys { session: id, keys } => self.set_keys(session(id)?.id, keys)?,
+            SessionOperation::ListKeys(id) => SessionResult::Keys(self.records.keys_of(session(id)?.id).collect()),
+            SessionOperation::NextNumber => SessionResult::Number(self.next_id(now)),
+        })
+    }
+
+    fn check_room(&self) -> Result<(), SessionError> {
+        if self.records.bytes() < limits::SESSION_TABLE_BYTES_MAX { Ok(()) } else { Err(SessionError::TableFull) }
+    }
+
+    fn next_id(&mut self, now: LogTime) -> u64 {
+        self.header.last_id = (self.header.last_id + 1).max(now.0.saturating_mul(1_000));
+        self.header.last_id
+    }
+
+    fn renew(&mut self, session: Session, now: LogTime) -> SessionResult {
+        let session = Session { renewed_at: now, ..session };
+        self.records.put_session(&session);
+        SessionResult::Session(self.describe(session, now))
+    }
+
+    /// Returns when its TTL began to count.
+    fn alive_at(&self, session: &Session) -> LogTime {
+        session.renewed_at.max(self.header.available_since)
+    }
+
+    fn describe(&self, session: Session, now: LogTime) -> SessionInfo {
+        let expires_in_ms = session.ttl.0.saturating_sub(now.0.saturating_sub(self.alive_at(&session).0));
+        let Session { id, ttl, user, .. } = session;
+        SessionInfo { id, ttl, user, expires_in_ms, locks: Vec::new(), keys: Vec::new() }
+    }
+
+    fn inspect(&self, session: Session, now: LogTime) -> SessionInfo {
+        let locks = self.records.locks_of(session.id).take(limits::SESSION_PAGE_ITEMS_MAX).collect();
+        let keys = self.records.keys_of(session.id).take(limits::SESSION_PAGE_ITEMS_MAX).map(|it| it.key).collect();
+        SessionInfo { locks, keys, ..self.describe(session, now) }
+    }
+
+    fn has_keys(&self, id: SessionId) -> bool {
+        0 < self.records.keys_of(id).len()
+    }
+
+    fn set_keys(&mut self, id: SessionId, keys: &[EphemeralKey]) -> Result<SessionResult, SessionError> {
+        let mut records = self.records.clone();
+        keys.iter().for_each(|key| records.put_key(id, key));
+        if limits::SESSION_KEYS_MAX < records.keys_of(id).len() {
+            return Err(SessionError::TooManyKeys);
+        }
+        if self.records.bytes() < records.bytes() {
+            self.check_room()?;
+        }
+        self.records = records;
+        Ok(SessionResult::Done)
+    }
+
+    fn close(&mut self, id: SessionId, wakeups: &mut Vec<Key>) -> Result<SessionResult, SessionError> {
+        if self.has_keys(id) {
+            return Err(SessionError::HasKeys);
+        }
+        self.end_sessions(&[id], wakeups);
+        Ok(SessionResult::Done)
+    }
+
+    /// Whether its time was up at the last check, and it has not been kept alive since.
+    fn is_expired(&self, session: &Session) -> bool {
+        let silent_ms = self.header.checked_at.0.saturating_sub(self.alive_at(session).0);
+        session.ttl.0 + session.ttl.0 / CLOCK_MARGIN_DIVISOR < silent_ms
+    }
+
+    fn expired(&self) -> impl Iterator<Item = SessionId> {
+        self.records.sessions_from(SessionId(0)).filter(|session| self.is_expired(session)).map(|session| session.id)
+    }
+
+    fn expire(&mut self, term: LeaderTerm, now: LogTime, wakeups: &mut Vec<Key>) {
+        let header = &mut self.header;
+        if header.checked_term != term || OUTAGE_MS_MIN < now.0.saturating_sub(header.checked_at.0) {
+            header.available_since = now;
+        }
+        (header.checked_term, header.checked_at) = (term, now);
+        let expired: Vec<_> = self.expired().filter(|id| !self.has_keys(*id)).take(EXPIRED_PER_CHECK_MAX).collect();
+        self.end_sessions(&expired, wakeups);
+    }
+
+    /// Grants their locks only once all have left, so that none of them gets one.
+    fn end_sessions(&mut self, ids: &[SessionId], wakeups: &mut Vec<Key>) {
+        let mut left = Vec::new();
+        for id in ids {
+            for lock in self.records.locks_of(*id).collect::<Vec<_>>() {
+                let claim = self.records.claim_of(&lock, *id).expect("both records are written together");
+                self.leave_queue(&lock, &claim, wakeups);
+                left.push(lock);
+            }
+            self.records.remove_session(*id);
+        }
+        left.iter().for_each(|lock| self.grant_next(lock, wakeups));
+    }
+
+    fn acquire(
+        &mut self,
+        LockRequest { lock, session, permits, value }: &LockRequest,
+        may_wait: bool,
+        now: LogTime,
+        wakeups: &mut Vec<Key>,
+    ) -> Result<(), SessionError> {
+        if let Some(claim) = self.records.claim_of(lock, *session) {
+            return if (claim.permits, &claim.value) == (*permits, value) {
+                Ok(())
+            } else {
+                Err(SessionError::OtherClaim)
+            };
+        }
+        let (holders, waiters) = self.holders_and_waiters(lock);
+        let is_granted = waiters.is_empty() && self.can_share(holders, *permits);
+        if !is_granted && !may_wait {
+            return Ok(());
+        }
+        self.check_room()?;
+        if limits::SESSION_LOCKS_MAX <= self.records.locks_of(*session).len() {
+            return Err(SessionError::TooManyLocks);
+        }
+        let token = self.next_id(now);
+        let claim = LockClaim { token, is_granted, session: *session, permits: *permits, value: value.clone() };
+        self.records.put_claim(lock, &claim);
+        wakeups.extend(is_granted.then(|| lock_wakeup_key(lock)));
+        Ok(())
+    }
+
+    fn leave_queue(&mut self, lock: &LockName, claim: &LockClaim, wakeups: &mut Vec<Key>) {
+        self.records.remove_claim(lock, claim);
+        wakeups.push(if claim.is_granted { lock_wakeup_key(lock) } else { session_wakeup_key(claim.session) });
+    }
+
+    /// Restores invariant 3 after a claim was removed.
+    fn grant_next(&mut self, lock: &LockName, wakeups: &mut Vec<Key>) {
+        let (mut holders, waiters) = self.holders_and_waiters(lock);
+        while let Some(next) = self.first_claim(holders.end..waiters.end)
+            && self.can_share(holders.clone(), next.permits)
+        {
+            wakeups.extend([session_wakeup_key(next.session), lock_wakeup_key(lock)]);
+            self.records.put_claim(lock, &LockClaim { is_granted: true, ..next });
+            holders.end += 1;
+        }
+    }
+
+    fn can_share(&self, holders: Range<usize>, permits: u16) -> bool {
+        holders.len() < permits.into() && self.first_claim(holders).is_none_or(|first| first.permits == permits)
+    }
+
+    fn first_claim(&self, positions: Range<usize>) -> Option<LockClaim> {
+        self.records.claims_at(positions).next()
+    }
+
+    /// Returns their positions among the records.
+    fn holders_and_waiters(&self, lock: &LockName) -> (Range<usize>, Range<usize>) {
+        let queue = self.records.queue_of(lock);
+        let (mut low, mut high) = (queue.start, queue.end);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.first_claim(middle..high).is_some_and(|claim| claim.is_granted) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        (queue.start..low, low..queue.end)
+    }
+
+    fn describe_lock(&self, lock: &LockName) -> LockInfo {
+        let (holders, waiters) = self.holders_and_waiters(lock);
+        let page = |positions| self.records.claims_at(positions).take(limits::SESSION_PAGE_ITEMS_MAX).collect();
+        LockInfo {
+            holder_count: holders.len() as u64,
+            waiter_count: waiters.len() as u64,
+            holders: page(holders),
+            waiters: page(waiters),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The records of sessions and locks, in one ordered tree, so that a view or an undo log of them is a free clone.
+//!
+//! ```text
+//!   1 | session        -> ttl | renewed at | user
+//!   2 | session | lock -> token                                  what a session holds or awaits
+//!   3 | lock | token   -> is granted | session | permits | value   the queue of a lock
+//!   4 | session | key  -> revision                               its ephemeral keys
+//! ```
+
+use std::ops::Range;
+
+use steadfast_codec::types::{LogTime, Revision, TtlMs};
+use steadfast_codec::{Decode, DecodeError, Encode, layout};
+
+use crate::entry::session::{EphemeralKey, LockClaim, LockName, SessionId};
+use crate::values::sequence::{ItemSequence, SequenceIter};
+
+const SESSION: u8 = 1;
+const CLAIM_OF_SESSION: u8 = 2;
+const CLAIM_OF_LOCK: u8 = 3;
+const KEY_OF_SESSION: u8 = 4;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SessionRecords(ItemSequence);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Session {
+    pub(super) id: SessionId,
+    pub(super) ttl: TtlMs,
+    pub(super) renewed_at: LogTime,
+    pub(super) user: String,
+}
+
+layout!(struct Session { id, ttl, renewed_at, user });
+
+impl SessionRecords {
+    pub(crate) fn iter(&self) -> SequenceIter<'_> {
+        self.0.iter()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+
+    /// Adds a record from a snapshot.
+    pub(crate) fn load(&mut self, record: &[u8]) -> Result<(), DecodeError> {
+        match record.first() {
+            Some(&SESSION) => <(u8, Session)>::from_bytes(record).map(drop),
+            Some(&CLAIM_OF_SESSION) => <(u8, SessionId, LockName, u64)>::from_bytes(record).map(drop),
+            Some(&KEY_OF_SESSION) => <(u8, SessionId, EphemeralKey)>::from_bytes(record).map(drop),
+            _ => <(u8, LockName, LockClaim)>::from_bytes(record).map(drop),
+        }?;
+        self.0.insert_sorted(record);
+        Ok(())
+    }
+
+    pub(super) fn session(&self, id: SessionId) -> Option<Session> {
+        self.find((SESSION, id)).map(|(_, session): (u8, _)| session)
+    }
+
+    pub(super) fn sessions_from(&self, first: SessionId) -> impl Iterator<Item = Session> {
+        let indexes = self.index_of((SESSION, first))..self.index_of(CLAIM_OF_SESSION);
+        self.decode_range(indexes).map(|(_, session): (u8, _)| session)
+    }
+
+    pub(super) fn put_session(&mut self, session: &Session) {
+        self.put((SESSION, session), (SESSION, session.id).encoded_len());
+    }
+
+    /// Its claims and keys must be gone.
+    pub(super) fn remove_session(&mut self, id: SessionId) {
+        self.remove((SESSION, id));
+    }
+
+    /// Returns the locks that a session holds or awaits.
+    pub(super) fn locks_of(&self, id: SessionId) -> impl ExactSizeIterator<Item = LockName> {
+        let start = self.index_of((CLAIM_OF_SESSION, id));
+        let end = self.index_of((CLAIM_OF_SESSION, id, u16::MAX));
+        self.decode_range(start..end).map(|(_, _, lock, _): (u8, SessionId, _, u64)| lock)
+    }
+
+    pub(super) fn claim_of(&self, lock: &LockName, id: SessionId) -> Option<LockClaim> {
+        let (_, _, _, token): (u8, SessionId, LockName, u64) = self.find((CLAIM_OF_SESSION, id, lock))?;
+        self.claim(lock, token)
+    }
+
+    pub(super) fn claim(&self, lock: &LockName, token: u64) -> Option<LockClaim> {
+        self.find((CLAIM_OF_LOCK, lock, token)).map(|(_, _, claim): (u8, LockName, _)| claim)
+    }
+
+    /// Returns the positions of a lock's claims, for [`SessionRecords::claims_at`].
+    pub(super) fn queue_of(&self, lock: &LockName) -> Range<usize> {
+        self.index_of((CLAIM_OF_LOCK, lock))..self.index_of((CLAIM_OF_LOCK, lock, u64::MAX))
+    }
+
+    pub(super) fn claims_at(&self, positions: Range<usize>) -> impl Iterator<Item = LockClaim> {
+        self.decode_range(positions).map(|(_, _, claim): (u8, LockName, _)| claim)
+    }
+
+    pub(super) fn put_claim(&mut self, lock: &LockName, claim: &LockClaim) {
+        let of_session = (CLAIM_OF_SESSION, claim.session, lock);
+        self.put((of_session, claim.token), of_session.encoded_len());
+        self.put((CLAIM_OF_LOCK, lock, claim), (CLAIM_OF_LOCK, lock, claim.token).encoded_len());
+    }
+
+    pub(super) fn remove_claim(&mut self, lock: &LockName, claim: &LockClaim) {
+        self.remove((CLAIM_OF_SESSION, claim.session, lock));
+        self.remove((CLAIM_OF_LOCK, lock, claim.token));
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        self.index_of(KEY_OF_SESSION) < self.0.len()
+    }
+
+    pub(super) fn keys_of(&self, id: SessionId) -> impl ExactSizeIterator<Item = EphemeralKey> {
+        let indexes = self.index_of((KEY_OF_SESSION, id))..self.index_of((KEY_OF_SESSION, id.0.saturating_add(1)));
+        self.decode_range(indexes).map(|(_, _, key): (u8, SessionId, _)| key)
+    }
+
+    /// Removes it if its revision is 0.
+    pub(super) fn put_key(&mut self, id: SessionId, key: &EphemeralKey) {
+        let prefix = (KEY_OF_SESSION, id, &key.key);
+        if key.revision != Revision(0) {
+            self.put((KEY_OF_SESSION, id, key), prefix.encoded_len());
+        } else if self.0.search(&prefix.to_bytes()).1.is_some() {
+            self.remove(prefix);
+        }
+    }
+
+    fn index_of(&self, prefix: impl Encode) -> usize {
+        self.0.search(&prefix.to_bytes()).0
+    }
+
+    fn find<T: Decode>(&self, prefix: impl Encode) -> Option<T> {
+        self.0.search(&prefix.to_bytes()).1.map(|record| decode(record.bytes()))
+    }
+
+    fn decode_range<T: Decode>(&self, indexes: Range<usize>) -> impl ExactSizeIterator<Item = T> {
+        self.0.range(indexes).map(|record| decode(record.bytes()))
+    }
+
+    fn put(&mut self, record: impl Encode, prefix_bytes: usize) {
+        self.0.upsert_sorted(&record.to_bytes(), prefix_bytes);
+    }
+
+    fn remove(&mut self, prefix: impl Encode) {
+        let (at, record) = self.0.search(&prefix.to_bytes());
+        assert!(record.is_some(), "the caller has seen it");
+        self.0.remove(at..at + 1);
+    }
+}
+
+fn decode<T: Decode>(record: &[u8]) -> T {
+    T::from_bytes(record).expect("it was encoded here, or checked when it was loaded")
+}

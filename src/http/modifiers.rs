@@ -1,0 +1,60 @@
+//! What any write of keys may carry: `Steadfast-Fence`, `Idempotency-Key` with `sequence`, and `session`.
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName};
+use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::{header, session};
+use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
+use steadfast_state::entry::session::{Fence, LockName, SessionId};
+
+use super::problem::ErrorCode;
+use super::query::{QueryParam, QueryParams};
+use super::route::HttpRoute;
+
+const FENCE: HeaderName = HeaderName::from_static(header::FENCE);
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(header::IDEMPOTENCY_KEY);
+
+/// A route that writes without heeding a fence refuses it. One that only reads ignores it.
+pub(super) fn parse_modifiers(route: &HttpRoute, request: &Request) -> Result<Option<WriteModifiers>, Box<Problem>> {
+    let headers = request.headers();
+    if ["GET", "HEAD"].contains(&route.method) || route.name == "mget" {
+        return Ok(None);
+    }
+    if !route.takes_modifiers {
+        let refusal = || ErrorCode::BadFence.with_detail(format!("{} {} cannot be fenced", route.method, route.path));
+        return if headers.contains_key(FENCE) { Err(refusal()) } else { Ok(None) };
+    }
+    let query = QueryParams::pick(request.uri(), &QueryParam::MODIFIERS)?;
+    let modifiers = WriteModifiers {
+        fence: parse_fence(headers)?,
+        session: query.number(QueryParam::Session)?.map(SessionId),
+        idempotency_key: parse_idempotency_key(headers, query.number(QueryParam::Sequence)?)?,
+    };
+    Ok(Some(modifiers).filter(|it| *it != WriteModifiers::default()))
+}
+
+fn parse_fence(headers: &HeaderMap) -> Result<Option<Fence>, Box<Problem>> {
+    let refuse = |detail: String| ErrorCode::BadFence.with_detail(detail);
+    let Some(value) = only_value(headers, &FENCE).map_err(refuse)? else { return Ok(None) };
+    let fence = str::from_utf8(value).unwrap_or_default().parse::<session::Fence>();
+    let session::Fence { lock, token } = fence.map_err(|error| refuse(error.to_string()))?;
+    Ok(Some(Fence { lock: LockName::try_from(lock.as_bytes()).map_err(|error| refuse(error.to_string()))?, token }))
+}
+
+fn parse_idempotency_key(headers: &HeaderMap, sequence: Option<u64>) -> Result<Option<IdempotencyKey>, Box<Problem>> {
+    let refuse = |detail: String| ErrorCode::BadIdempotencyKey.with_detail(detail);
+    let Some(value) = only_value(headers, &IDEMPOTENCY_KEY).map_err(refuse)? else {
+        return sequence.map_or(Ok(None), |_| Err(refuse("sequence needs an Idempotency-Key".to_owned())));
+    };
+    // The standard has it in quotes, and most clients send it without.
+    let text = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value);
+    IdempotencyKey::new(text, sequence.unwrap_or(0)).map(Some).map_err(|error| refuse(error.to_string()))
+}
+
+fn only_value<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a [u8]>, String> {
+    let mut values = headers.get_all(name).iter();
+    match (values.next(), values.next()) {
+        (value, None) => Ok(value.map(AsRef::as_ref)),
+        (_, Some(_)) => Err(format!("the header {name} is given twice")),
+    }
+}

@@ -1,0 +1,172 @@
+//! `/v1/sessions` and `/v1/locks`.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use steadfast_cli::api::duration;
+use steadfast_cli::api::key::percent_decode;
+use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::session::{
+    ClaimView, LockGrant, LockView, SESSIONS_PATH, SHARED_PERMITS, SessionView, SessionsView,
+};
+use steadfast_codec::limits;
+use steadfast_raft::node::api::{ReadConsistency, RequestError};
+use steadfast_raft::service::blocking::LockWait;
+use steadfast_raft::service::sessions::SessionTtl;
+use steadfast_state::entry::session::{ClaimState, LockClaim, LockInfo, LockName, LockRequest, SessionId, SessionInfo};
+use tokio::time::Instant;
+
+use super::app::{HttpConnectionContext, HttpSharedState};
+use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::query::{QueryParam, QueryParams, bad_escape_error, conflicting_params_error};
+use super::response::{HttpHandlerResult, is_mutating, json_response};
+use super::{auth, body, kv};
+
+const TTL_DEFAULT: &str = "10s";
+
+const _: () = assert!(SHARED_PERMITS == limits::LOCK_HOLDERS_MAX);
+
+pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::Ttl])?;
+    let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=10s");
+    let ttl_ms = duration::parse_ms(query.get(QueryParam::Ttl).unwrap_or(TTL_DEFAULT));
+    let ttl = SessionTtl::from_ms(ttl_ms.map_err(|it| refuse(it.to_string()))?).map_err(|it| refuse(it.to_string()))?;
+    let session = app.node.open_session(ttl, Instant::now() + timeout).await.map_err(write_problem(app))?;
+    Ok(json_response(StatusCode::CREATED, &session_view(session)))
+}
+
+pub(super) async fn keep_alive(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (id, deadline) = parse_session_request(&request)?;
+    let session = app.node.keep_session_alive(id, deadline).await.map_err(write_problem(app))?;
+    Ok(json_response(StatusCode::OK, &session_view(session)))
+}
+
+pub(super) async fn inspect(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (id, deadline) = parse_session_request(&request)?;
+    let session = app.node.inspect_session(id, deadline).await.map_err(read_problem(app))?;
+    Ok(json_response(StatusCode::OK, &session_view(session)))
+}
+
+pub(super) async fn close(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (id, deadline) = parse_session_request(&request)?;
+    app.node.close_session(id, deadline).await.map_err(write_problem(app))?;
+    Ok(empty_response(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn list(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::After])?;
+    let after = SessionId(query.number(QueryParam::After)?.unwrap_or(0));
+    let sessions = app.node.list_sessions(after, Instant::now() + timeout).await.map_err(read_problem(app))?;
+    Ok(json_response(StatusCode::OK, &SessionsView { sessions: sessions.into_iter().map(session_view).collect() }))
+}
+
+pub(super) async fn acquire(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    use QueryParam::{KeepPlace, Permits, Session, Shared, Wait};
+    let (query, timeout) = parse_query(&request, &[KeepPlace, Permits, Session, Shared, Wait])?;
+    let (lock, session, permits) = (parse_lock_name(request.uri())?, parse_session(&query)?, parse_permits(&query)?);
+    let (wait, keeps_place) = (parse_wait(&query, timeout)?, query.parse_bool_param(KeepPlace)?);
+    body::check_length_and_encoding(request.headers(), limits::TEXT_BYTES_MAX)?;
+    let value = body::read_body(request.into_body(), limits::TEXT_BYTES_MAX, Instant::now() + timeout).await?;
+    let value = String::from_utf8(value.into()).or(Err(ErrorCode::BadLock.with_detail("the value is not UTF-8")))?;
+    let (request, mut draining) = (LockRequest { lock, session, permits, value }, caller.draining.clone());
+    let state = app.node.acquire_lock(request, (wait, keeps_place), draining.wait_for_drain_or_client_eof()).await;
+    match state.map_err(write_problem(app))? {
+        ClaimState::Granted { token } => Ok(json_response(StatusCode::OK, &LockGrant { fence: token })),
+        ClaimState::Waiting { .. } => Ok(empty_response(StatusCode::ACCEPTED)),
+        ClaimState::NotQueued => {
+            Err(ErrorCode::LockBusy.with_detail("other sessions hold it, or are ahead in its queue"))
+        }
+    }
+}
+
+pub(super) async fn release(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::Session])?;
+    let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
+    app.node.release_lock(lock, session, Instant::now() + timeout).await.map_err(write_problem(app))?;
+    Ok(empty_response(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::Wait])?;
+    let (lock, known) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
+    let (wait, mut draining) = (parse_wait(&query, timeout)?, caller.draining.clone());
+    let info = app.node.wait_for_new_holder((lock, known), wait, draining.wait_for_drain_or_client_eof()).await;
+    let LockInfo { holder_count, waiter_count, holders, waiters } = info.map_err(read_problem(app))?;
+    let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(claim_view).collect());
+    Ok(json_response(StatusCode::OK, &LockView { holders, waiters, holder_count, waiter_count }))
+}
+
+/// Returns these parameters, and the timeout that every route here takes.
+fn parse_query<'a>(request: &'a Request, known: &[QueryParam]) -> Result<(QueryParams<'a>, Duration), Box<Problem>> {
+    if is_mutating(request.method()) {
+        auth::check_origin(request.headers())?;
+    }
+    let query = QueryParams::parse(request.uri(), &[known, &[QueryParam::Timeout]].concat())?;
+    let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
+    Ok((query, timeout))
+}
+
+fn parse_session_request(request: &Request) -> Result<(SessionId, Instant), Box<Problem>> {
+    let (_, timeout) = parse_query(request, &[])?;
+    let text = request.uri().path()[SESSIONS_PATH.len()..].split('/').nth(1).unwrap_or_default();
+    let id = text.parse().or(Err(ErrorCode::NoSuchSession.with_detail(format!("{text:?} is no id of a session"))))?;
+    Ok((SessionId(id), Instant::now() + timeout))
+}
+
+pub(super) fn parse_lock_name(uri: &Uri) -> Result<LockName, Box<Problem>> {
+    let raw = uri.path().splitn(4, '/').nth(3).unwrap_or_default();
+    let name = percent_decode(raw).ok_or_else(|| bad_escape_error(raw))?;
+    LockName::try_from(&name[..]).map_err(|error| ErrorCode::BadLock.with_detail(error.to_string()))
+}
+
+fn parse_session(query: &QueryParams<'_>) -> Result<SessionId, Box<Problem>> {
+    let missing = || ErrorCode::BadLock.with_hint("no session is given", "POST /v1/sessions, then add session=ID");
+    query.number(QueryParam::Session)?.map(SessionId).ok_or_else(missing)
+}
+
+fn parse_permits(query: &QueryParams<'_>) -> Result<u16, Box<Problem>> {
+    match (query.number(QueryParam::Permits)?, query.parse_bool_param(QueryParam::Shared)?) {
+        (None, false) => Ok(1),
+        (None, true) => Ok(SHARED_PERMITS),
+        (Some(_), true) => Err(conflicting_params_error("permits and shared")),
+        (Some(permits @ 1..=SHARED_PERMITS), false) => Ok(permits),
+        (Some(_), false) => Err(ErrorCode::BadLock.with_detail(format!("a lock has 1 to {SHARED_PERMITS} permits"))),
+    }
+}
+
+fn parse_wait(query: &QueryParams<'_>, timeout: Duration) -> Result<LockWait, Box<Problem>> {
+    let wait_max = query.get(QueryParam::Wait).map(|text| kv::parse_wait(text, ReadConsistency::Linearizable));
+    Ok(LockWait { wait_max: wait_max.transpose()?.unwrap_or_default(), timeout })
+}
+
+fn write_problem(app: &HttpSharedState) -> impl FnOnce(RequestError) -> Box<Problem> {
+    move |error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status())
+}
+
+fn read_problem(app: &HttpSharedState) -> impl FnOnce(RequestError) -> Box<Problem> {
+    move |error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status())
+}
+
+fn empty_response(status: StatusCode) -> Response {
+    (status, [("cache-control", "no-store")]).into_response()
+}
+
+fn session_view(SessionInfo { id, ttl, user, expires_in_ms, locks, keys }: SessionInfo) -> SessionView {
+    let locks = locks.iter().map(LockName::to_string).collect();
+    let keys = keys.iter().map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect();
+    SessionView { id: id.0, ttl_ms: ttl.0, expires_in_ms, user, locks, keys }
+}
+
+pub(super) fn claim_view(LockClaim { token, is_granted, session, permits, value }: LockClaim) -> ClaimView {
+    ClaimView { session: session.0, fence: is_granted.then_some(token), permits, value }
+}

@@ -1,0 +1,198 @@
+//! `SESSION`, `LOCK`, `UNLOCK`, `LOCKINFO`, `SETSEQ`, and the modifiers of a transaction.
+
+use std::future::pending;
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Value};
+use steadfast_raft::node::api::RequestError;
+use steadfast_raft::service::blocking::LockWait;
+use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
+use steadfast_raft::service::sessions::SessionTtl;
+use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
+use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::session::{ClaimState, Fence, LockClaim, LockName, LockRequest, SessionId, SessionInfo};
+use steadfast_state::failure::Failure;
+use tokio::time::Instant;
+
+use crate::resp::command::ConnectionCommandHandler::Async;
+use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult};
+use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply};
+
+pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
+    RedisSubcommandSpec("CLOSE", 1..=1, &[], Async(|it| Box::pin(close(it)))),
+    RedisSubcommandSpec("INFO", 1..=1, &[], Async(|it| Box::pin(inspect(it)))),
+    RedisSubcommandSpec("KEEPALIVE", 1..=1, &[], Async(|it| Box::pin(keep_alive(it)))),
+    RedisSubcommandSpec("LIST", 0..=1, &[], Async(|it| Box::pin(list(it)))),
+    RedisSubcommandSpec("OPEN", 1..=1, &[], Async(|it| Box::pin(open(it)))),
+];
+
+async fn open(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let ttl = SessionTtl::from_ms(parse_number(&args[0])?).map_err(|error| error.to_string())?;
+    let opened = session.login.node.open_session(ttl, session.port.deadline()).await.map_err(to_failure)?;
+    Ok(count_reply(opened.id.0))
+}
+
+async fn keep_alive(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let kept = session.login.node.keep_session_alive(parse_session(&args[0])?, session.port.deadline()).await;
+    kept.map(|_| RedisReply::Done).map_err(to_failure)
+}
+
+async fn close(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let closed = session.login.node.close_session(parse_session(&args[0])?, session.port.deadline()).await;
+    closed.map(|()| RedisReply::Done).map_err(to_failure)
+}
+
+async fn inspect(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let found = session.login.node.inspect_session(parse_session(&args[0])?, session.port.deadline()).await;
+    found.map(session_reply).map_err(to_failure)
+}
+
+async fn list(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let after = args.first().map(parse_session).transpose()?.unwrap_or_default();
+    let sessions = session.login.node.list_sessions(after, session.port.deadline()).await.map_err(to_failure)?;
+    Ok(RedisReply::List(sessions.into_iter().map(session_reply).collect()))
+}
+
+pub(super) async fn lock(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (lock, id) = (parse_lock_name(&args[0])?, parse_session(&args[1])?);
+    let mut request = LockRequest { lock, session: id, permits: 1, value: String::new() };
+    let (mut wait_max, mut keeps_place, mut options) = (Duration::ZERO, false, args[2..].iter());
+    while let Some(option) = options.next() {
+        let mut value = || options.next().ok_or(SYNTAX_ERROR);
+        match option.to_ascii_uppercase().as_slice() {
+            b"SHARED" => request.permits = limits::LOCK_HOLDERS_MAX,
+            b"PERMITS" => request.permits = parse_permits(value()?)?,
+            b"VALUE" => request.value = parse_value(value()?)?,
+            b"WAIT" => wait_max = parse_wait(value()?)?,
+            b"KEEPPLACE" => keeps_place = true,
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    let wait = LockWait { wait_max, timeout: session.port.deadline() - Instant::now() };
+    Ok(match session.login.node.acquire_lock(request, (wait, keeps_place), pending()).await.map_err(to_failure)? {
+        ClaimState::Granted { token } => count_reply(token),
+        ClaimState::Waiting { .. } => RedisReply::Integer(0),
+        ClaimState::NotQueued => RedisReply::Nil,
+    })
+}
+
+pub(super) async fn unlock(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (lock, id) = (parse_lock_name(&args[0])?, parse_session(&args[1])?);
+    let released = session.login.node.release_lock(lock, id, session.port.deadline()).await;
+    released.map(|()| RedisReply::Done).map_err(to_failure)
+}
+
+pub(super) async fn lock_info(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (lock, mut known, mut wait_max) = (parse_lock_name(&args[0])?, 0, Duration::ZERO);
+    for option in args[1..].chunks(2) {
+        match (option[0].to_ascii_uppercase().as_slice(), option) {
+            (b"AFTER", [_, token]) => known = parse_number(token)?,
+            (b"WAIT", [_, ms]) => wait_max = parse_wait(ms)?,
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    let wait = LockWait { wait_max, timeout: session.port.deadline() - Instant::now() };
+    let info = session.login.node.wait_for_new_holder((lock, known), wait, pending()).await.map_err(to_failure)?;
+    let claims = |claims: Vec<LockClaim>| RedisReply::List(claims.into_iter().map(claim_reply).collect());
+    Ok(map_reply([
+        ("holders", claims(info.holders)),
+        ("waiters", claims(info.waiters)),
+        ("holder-count", count_reply(info.holder_count)),
+        ("waiter-count", count_reply(info.waiter_count)),
+    ]))
+}
+
+pub(super) async fn set_sequential(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (prefix, value) = (Key::new(session.db, args[0].clone())?, Value::try_from(args[1].clone())?);
+    let mut modifiers = WriteModifiers::default();
+    args[2..].chunks(2).try_for_each(|option| add_modifier(&mut modifiers, option))?;
+    let node = session.login.node.with_modifiers(modifiers);
+    let (key, _) = node.put_sequential((prefix, value), None, session.port.deadline()).await.map_err(to_failure)?;
+    Ok(RedisReply::Bytes(Bytes::copy_from_slice(key.as_bytes())))
+}
+
+/// Inside `MULTI` a modifier does not run: the transaction takes its arguments.
+pub(super) fn modifier_without_multi(_: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    Err("this command belongs between MULTI and EXEC".into())
+}
+
+/// Takes a modifier's name and arguments.
+pub(in crate::resp) fn add_modifier(modifiers: &mut WriteModifiers, words: &[Bytes]) -> Result<(), Failure> {
+    let is_repeated = match (words[0].to_ascii_uppercase().as_slice(), &words[1..]) {
+        (b"FENCE", [lock, token]) => {
+            modifiers.fence.replace(Fence { lock: parse_lock_name(lock)?, token: parse_number(token)? }).is_some()
+        }
+        (b"EPHEMERAL", [session]) => modifiers.session.replace(parse_session(session)?).is_some(),
+        (b"IDEMPOTENT", [key]) => {
+            let key = IdempotencyKey::new(key, 0).map_err(|error| error.to_string())?;
+            modifiers.idempotency_key.replace(key).is_some()
+        }
+        _ => return Err(SYNTAX_ERROR),
+    };
+    if is_repeated {
+        Err(format!("{} is given twice", words[0].to_ascii_uppercase().escape_ascii()).into())
+    } else {
+        Ok(())
+    }
+}
+
+fn parse_number(arg: &Bytes) -> Result<u64, Failure> {
+    parse_integer(arg).and_then(|number| number.try_into().ok()).ok_or(NOT_AN_INTEGER)
+}
+
+fn parse_session(arg: &Bytes) -> Result<SessionId, Failure> {
+    parse_number(arg).map(SessionId)
+}
+
+fn parse_lock_name(arg: &Bytes) -> Result<LockName, Failure> {
+    Ok(LockName::try_from(&arg[..]).map_err(|error| error.to_string())?)
+}
+
+fn parse_permits(arg: &Bytes) -> Result<u16, Failure> {
+    let permits = u16::try_from(parse_number(arg)?).ok().filter(|it| (1..=limits::LOCK_HOLDERS_MAX).contains(it));
+    permits.ok_or_else(|| format!("a lock has 1 to {} permits", limits::LOCK_HOLDERS_MAX).into())
+}
+
+fn parse_value(arg: &Bytes) -> Result<String, Failure> {
+    let value = str::from_utf8(arg).ok().filter(|text| text.len() <= limits::TEXT_BYTES_MAX).map(str::to_owned);
+    value.ok_or_else(|| format!("the value of a lock is at most {} bytes of UTF-8", limits::TEXT_BYTES_MAX).into())
+}
+
+fn parse_wait(arg: &Bytes) -> Result<Duration, Failure> {
+    let wait = Some(Duration::from_millis(parse_number(arg)?)).filter(|wait| *wait <= limits::KEY_WAIT_MAX);
+    wait.ok_or_else(|| format!("one command waits {} ms at most", limits::KEY_WAIT_MAX.as_millis()).into())
+}
+
+fn to_failure(error: RequestError) -> Failure {
+    request_error_reply(&error)
+}
+
+fn session_reply(SessionInfo { id, ttl, user, expires_in_ms, locks, keys }: SessionInfo) -> RedisReply {
+    map_reply([
+        ("id", count_reply(id.0)),
+        ("ttl", count_reply(ttl.0)),
+        ("expires-in", count_reply(expires_in_ms)),
+        ("user", text_reply(&user)),
+        ("locks", RedisReply::List(locks.iter().map(|lock| text_reply(lock.as_str())).collect())),
+        ("keys", RedisReply::List(keys.iter().map(|key| RedisReply::Bytes(key.as_bytes().to_vec().into())).collect())),
+    ])
+}
+
+fn claim_reply(LockClaim { token, is_granted, session, permits, value }: LockClaim) -> RedisReply {
+    map_reply([
+        ("session", count_reply(session.0)),
+        ("fence", if is_granted { count_reply(token) } else { RedisReply::Nil }),
+        ("permits", count_reply(permits)),
+        ("value", text_reply(&value)),
+    ])
+}
