@@ -203,7 +203,7 @@ impl TestRunOptions {
         if 1 < moving.count() {
             minima.leader_changes = minima.leader_changes.max(1);
         }
-        let versions = self.protocol == WorkloadProtocol::Http;
+        let versions = self.protocol == WorkloadProtocol::Http && self.workload.reads_keys();
         CheckerSettings { minima, versions, evicts, failover: self.failover, ..CheckerSettings::default() }
     }
 

@@ -72,7 +72,8 @@ enum TtlMissVerdict {
 pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
     let mut keys: BTreeMap<HistoryKeyId, KeyTtlHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
-        if let Some(id) = operation.key {
+        // The TTL of a registration is its session's.
+        if let Some(id) = operation.key.filter(|_| operation.function != JepsenOpFunction::Register) {
             keys.entry(id).or_default().add_operation(history, place);
         }
     }

@@ -160,6 +160,11 @@ impl WorkloadKind {
         matches!(self, Self::Lock | Self::UnfencedLock | Self::Election | Self::Ephemeral)
     }
 
+    /// Whether it reads single keys. The others ask about locks and sessions, whose answers name no revisions.
+    pub(crate) fn reads_keys(self) -> bool {
+        !matches!(self, Self::Election | Self::Ephemeral)
+    }
+
     pub(crate) fn allows_eviction(self) -> bool {
         self == Self::Cache
     }
@@ -173,8 +178,10 @@ impl WorkloadKind {
         let in_all = matches!(self, Self::Register | Self::Cas | Self::Ttl | Self::Cache);
         if in_all && protocol == WorkloadProtocol::Http {
             &[ReadMode::Linearizable, ReadMode::Lease, ReadMode::Stale]
-        } else {
+        } else if self.reads_keys() {
             &[ReadMode::Linearizable]
+        } else {
+            &[]
         }
     }
 

@@ -78,7 +78,7 @@ impl IdempotencyTable {
     }
 
     fn get(&self, id: u128) -> Option<IdempotencyRecord> {
-        self.0.search(&(RECORD, id).to_bytes()).1.map(|item| decode::<(u8, _)>(item.bytes()).1)
+        self.0.find(&(RECORD, id).to_bytes()).map(|item| decode::<(u8, _)>(item.bytes()).1)
     }
 
     fn remove(&mut self, prefix: impl Encode) {

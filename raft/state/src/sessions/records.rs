@@ -122,7 +122,7 @@ impl SessionRecords {
         let prefix = (KEY_OF_SESSION, id, &key.key);
         if key.revision != Revision(0) {
             self.put((KEY_OF_SESSION, id, key), prefix.encoded_len());
-        } else if self.0.search(&prefix.to_bytes()).1.is_some() {
+        } else if self.0.find(&prefix.to_bytes()).is_some() {
             self.remove(prefix);
         }
     }
@@ -132,7 +132,7 @@ impl SessionRecords {
     }
 
     fn find<T: Decode>(&self, prefix: impl Encode) -> Option<T> {
-        self.0.search(&prefix.to_bytes()).1.map(|record| decode(record.bytes()))
+        self.0.find(&prefix.to_bytes()).map(|record| decode(record.bytes()))
     }
 
     fn decode_range<T: Decode>(&self, indexes: Range<usize>) -> impl ExactSizeIterator<Item = T> {

@@ -66,7 +66,7 @@ impl FieldMap {
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<SequenceItemRef<'_>> {
         let place = encode_hash_and_name(name, 0);
-        let (_, entry) = self.entries.search(&place);
+        let entry = self.entries.find(&place);
         entry.map(|entry| entry.slice(place.len()..entry.len()))
     }
 
@@ -85,7 +85,7 @@ impl FieldMap {
     /// Adds a name without a value, unless it exists. Returns whether it is new.
     pub(crate) fn add(&mut self, name: &[u8]) -> bool {
         let entry = encode_hash_and_name(name, 0);
-        let is_new = self.entries.search(&entry).1.is_none();
+        let is_new = self.entries.find(&entry).is_none();
         if is_new {
             self.entries.insert_sorted(&entry);
         }

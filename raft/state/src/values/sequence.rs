@@ -71,10 +71,18 @@ pub(crate) enum SequenceNode {
 
 #[derive(Clone)]
 pub(crate) struct SequenceChild {
-    pub(crate) from: Arc<[u8]>,
+    pub(crate) from: Separator,
     pub(crate) len: usize,
     pub(crate) bytes: u64,
     pub(crate) node: SequenceNode,
+}
+
+/// Where a child begins.
+#[derive(Clone, Default)]
+pub(crate) struct Separator {
+    /// The [first bytes](head_of) decide most comparisons, without a cache miss for the rest.
+    head: u64,
+    pub(crate) bytes: Arc<[u8]>,
 }
 
 /// Entries in one allocation: their offsets, then their bytes. An empty leaf has no bytes.
@@ -128,10 +136,22 @@ impl ItemSequence {
                     node = &children[at].node;
                 }
                 SequenceNode::Leaf(leaf) => {
-                    let at = leaf.index_of(ItemSequenceLocator::Prefix(place));
-                    let there = (at < leaf.len()).then(|| leaf.item(at));
-                    return (before + at, there.filter(|item| item.bytes().starts_with(place)));
+                    let (at, found) = leaf.search(place);
+                    return (before + at, found);
                 }
+            }
+        }
+    }
+
+    /// Like [`Self::search`], without the cost of counting.
+    pub(crate) fn find(&self, place: &[u8]) -> Option<SequenceItemRef<'_>> {
+        let mut node = &self.root;
+        loop {
+            match node {
+                SequenceNode::Branch(children) => {
+                    node = &children[find_child(children, ItemSequenceLocator::Prefix(place)).0].node;
+                }
+                SequenceNode::Leaf(leaf) => return leaf.search(place).1,
             }
         }
     }
@@ -201,7 +221,7 @@ impl ItemSequence {
     fn insert_or_replace(&mut self, position: ItemSequenceLocator<'_>, may_replace: bool, entry: &[u8]) -> bool {
         let (replaced_len, right) = self.root.insert_or_replace(position, may_replace, entry);
         if !right.is_empty() {
-            let left = SequenceChild::new(Arc::default(), std::mem::take(&mut self.root));
+            let left = SequenceChild::new(Separator::default(), std::mem::take(&mut self.root));
             self.root = SequenceNode::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
         }
         self.len += usize::from(replaced_len.is_none());
@@ -288,7 +308,7 @@ impl SequenceNode {
             return (replaced_len, Vec::new());
         }
         let upper = children.split_off(middle);
-        (replaced_len, vec![SequenceChild::new(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))])
+        (replaced_len, vec![SequenceChild::new(upper[0].from.clone(), Self::Branch(Arc::new(upper)))])
     }
 
     /// Removes some but not all entries, and returns their bytes.
@@ -393,7 +413,7 @@ impl SequenceNode {
 }
 
 impl SequenceChild {
-    fn new(from: Arc<[u8]>, node: SequenceNode) -> Self {
+    fn new(from: Separator, node: SequenceNode) -> Self {
         let (len, bytes) = node.totals();
         Self { from, len, bytes, node }
     }
@@ -401,12 +421,13 @@ impl SequenceChild {
     /// Returns the child for `leaf`, which follows `last`, and updates `last` to it.
     fn after_split(last: &mut SequenceLeaf, leaf: SequenceLeaf, position: ItemSequenceLocator<'_>) -> Self {
         let from = match position {
-            ItemSequenceLocator::Index(_) => Arc::default(),
+            ItemSequenceLocator::Index(_) => Separator::default(),
             ItemSequenceLocator::Prefix(_) => {
                 // The shortest separator of the two, since it stays in memory.
                 let (below, first) = (last.item(last.len() - 1).bytes(), leaf.item(0).bytes());
                 let alike = below.iter().zip(first).take_while(|(a, b)| a == b).count();
-                first[..first.len().min(alike + 1)].into()
+                let bytes = &first[..first.len().min(alike + 1)];
+                Separator { head: head_of(bytes), bytes: bytes.into() }
             }
         };
         *last = leaf.clone();
@@ -418,7 +439,9 @@ impl SequenceChild {
 fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>) -> (usize, ItemSequenceLocator<'a>) {
     match position {
         ItemSequenceLocator::Prefix(place) => {
-            (children[1..].partition_point(|child| !bytes_less_than(place, &child.from)), position)
+            let head = head_of(place);
+            let is_at_or_below = |from: &Separator| from.head < head || from.head == head && *from.bytes <= *place;
+            (children[1..].partition_point(|child| is_at_or_below(&child.from)), position)
         }
         ItemSequenceLocator::Index(mut at) => {
             let last = children.len() - 1;
@@ -433,9 +456,19 @@ fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>)
     }
 }
 
+/// Returns the first eight bytes, padded with zeros. Strings with different heads are in the order of those.
+fn head_of(bytes: &[u8]) -> u64 {
+    let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+    u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
+}
+
 /// Brings the start of `bytes` into the processor's cache. Beyond it, the processor reads ahead by itself.
 pub(crate) fn prefetch_bytes(bytes: &[u8]) {
-    black_box(bytes.iter().step_by(CACHE_LINE_BYTES).take(PREFETCHED_LINES_MAX).fold(0, |all, byte| all ^ byte));
+    prefetch_lines(bytes, PREFETCHED_LINES_MAX);
+}
+
+fn prefetch_lines(bytes: &[u8], lines_max: usize) {
+    black_box(bytes.iter().step_by(CACHE_LINE_BYTES).take(lines_max).fold(0, |all, byte| all ^ byte));
 }
 
 /// Returns `a < b`. Entries mostly begin with a hash or a score, so the first bytes decide without a call of `memcmp`.
@@ -492,12 +525,19 @@ impl SequenceLeaf {
         SequenceItemRef { leaf: &self.0, start, end }
     }
 
+    fn search(&self, place: &[u8]) -> (usize, Option<SequenceItemRef<'_>>) {
+        let at = self.index_of(ItemSequenceLocator::Prefix(place));
+        (at, (at < self.len()).then(|| self.item(at)).filter(|item| item.bytes().starts_with(place)))
+    }
+
     /// Returns the index of the target entry, or of the first after it.
     fn index_of(&self, position: ItemSequenceLocator<'_>) -> usize {
         let place = match position {
             ItemSequenceLocator::Index(at) => return at,
             ItemSequenceLocator::Prefix(place) => place,
         };
+        // These misses overlap, whereas each step of a binary search waits for the one before.
+        prefetch_lines(&self.0, LEAF_BYTES / CACHE_LINE_BYTES);
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = (low + high) / 2;

@@ -193,7 +193,7 @@ impl Bloom {
     pub(crate) fn contains(&self, item: &[u8]) -> bool {
         self.header().layers().any(|layer| {
             let (address, hash) = layer.locate_block(item);
-            let Some(block) = self.0.search(&address).1.map(SequenceItemRef::bytes) else { return false };
+            let Some(block) = self.0.find(&address).map(SequenceItemRef::bytes) else { return false };
             layer.bit_positions(hash, block.len()).all(|(at, mask)| block[at] & mask != 0)
         })
     }
@@ -214,7 +214,7 @@ impl Bloom {
         let layer = header.layers().last().expect("there is at least one");
         let (address, hash) = layer.locate_block(item);
         let empty = || [&address[..], &vec![0; layer.block_layout().1]].concat();
-        let mut block = self.0.search(&address).1.map_or_else(empty, |it| it.bytes().to_vec());
+        let mut block = self.0.find(&address).map_or_else(empty, |it| it.bytes().to_vec());
         layer.bit_positions(hash, block.len()).for_each(|(at, mask)| block[at] |= mask);
         self.put_record(&block);
         self.put_record(&header.encode());

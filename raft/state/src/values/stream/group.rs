@@ -85,7 +85,7 @@ fn split_named_record(record: SequenceItemRef<'_>, at: usize) -> (SequenceItemRe
 impl Stream {
     pub(crate) fn group(&self, name: &[u8]) -> Option<ConsumerGroup> {
         let place = encode_named_record_key(GROUP, &[], name);
-        self.0.search(&place).1.map(|record| ConsumerGroup::decode(&record.bytes()[place.len()..]))
+        self.0.find(&place).map(|record| ConsumerGroup::decode(&record.bytes()[place.len()..]))
     }
 
     /// Returns all groups with their names, in name order.
@@ -131,7 +131,7 @@ impl Stream {
 
     pub(crate) fn consumer(&self, group: ConsumerGroup, name: &[u8]) -> Option<StreamConsumer> {
         let place = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), name);
-        self.0.search(&place).1.map(|record| StreamConsumer::decode(&record.bytes()[place.len()..]))
+        self.0.find(&place).map(|record| StreamConsumer::decode(&record.bytes()[place.len()..]))
     }
 
     /// Returns all consumers of a group with their names, in name order.
@@ -189,7 +189,7 @@ impl Stream {
 
     pub(crate) fn pending_entry(&self, group: ConsumerGroup, id: StreamEntryId) -> Option<PendingEntry> {
         let place = [&number_prefix(PENDING, group.number), &id.to_bytes()[..]].concat();
-        self.0.search(&place).1.map(|record| PendingEntry::decode(&record.bytes()[place.len()..]))
+        self.0.find(&place).map(|record| PendingEntry::decode(&record.bytes()[place.len()..]))
     }
 
     /// Returns the positions of the group's pending entries with these ids.

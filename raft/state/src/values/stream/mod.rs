@@ -165,7 +165,7 @@ impl Stream {
     }
 
     pub(crate) fn entry(&self, id: StreamEntryId) -> Option<StreamEntry<'_>> {
-        self.0.search(&[&[ENTRY], &id.to_bytes()[..]].concat()).1.map(StreamEntry::from_record)
+        self.0.find(&[&[ENTRY], &id.to_bytes()[..]].concat()).map(StreamEntry::from_record)
     }
 
     pub(crate) fn first_entry(&self) -> Option<StreamEntry<'_>> {

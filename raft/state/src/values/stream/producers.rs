@@ -103,7 +103,7 @@ pub(super) fn is_producer_record(record: &[u8]) -> bool {
 impl Stream {
     /// Returns its settings, once it has been given some or has noted a message.
     pub(crate) fn producer_settings(&self) -> Option<ProducerSettings> {
-        let record = self.0.search(&place(SETTINGS, &[])).1?.bytes();
+        let record = self.0.find(&place(SETTINGS, &[]))?.bytes();
         let mut value = &record.last_chunk::<SETTINGS_BYTES>()?[..];
         Some(ProducerSettings { duration_s: value.get_u64(), messages_max: value.get_u64(), added: value.get_u64() })
     }
