@@ -3,6 +3,12 @@
 #     kubectl create secret generic steadfast --from-literal=token="$(head -c 32 /dev/urandom | base64)"
 #     kubectl apply -f deploy/kubernetes.yaml
 #
+# For TLS, put one certificate for all pods into the same secret, and follow the comments marked TLS:
+#
+#     steadfast certs '*.steadfast-nodes.default.svc,steadfast-0.steadfast-nodes,steadfast'
+#     kubectl create secret generic steadfast --from-literal=token=... --from-file=certs/ca.pem \
+#         --from-file=node.pem=certs/wildcard.steadfast-nodes.default.svc.pem
+#
 # To scale up, raise `replicas` and run `steadfast node add` for each new pod.
 # To scale down, run `steadfast node remove` first.
 apiVersion: v1
@@ -76,11 +82,15 @@ spec:
             - { name: STEADFAST_ADVERTISE_HTTP, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7301" }
             - { name: STEADFAST_ADVERTISE_PEER, value: "$(POD).steadfast-nodes.$(NAMESPACE).svc:7401" }
             - { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
+            # TLS:
+            # - { name: STEADFAST_TLS_CERT, value: /etc/steadfast/node.pem }
+            # - { name: STEADFAST_TLS_CA, value: /etc/steadfast/ca.pem }
+            # - { name: STEADFAST_TLS_CLIENT_CERTS, value: "true" }
           ports:
             - { name: http, containerPort: 7301 }
             - { name: peer, containerPort: 7401 }
             - { name: redis, containerPort: 7501 }
-          # A node responds only after it has loaded its data.
+          # A node responds only after it has loaded its data. Probes stay plain HTTP with TLS, too.
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 2
@@ -158,6 +168,9 @@ spec:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: STEADFAST_TOKEN_FILE, value: /etc/steadfast/token }
+            # TLS, with https in the endpoint above:
+            # - { name: STEADFAST_CA, value: /etc/steadfast/ca.pem }
+            # - { name: STEADFAST_CERT, value: /etc/steadfast/node.pem }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

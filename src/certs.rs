@@ -31,6 +31,7 @@ Examples:
   steadfast certs db1.example db2.example db3.example --client app
   steadfast certs db4.example --dir certs            another node, with the same CA
   steadfast certs db1.example,10.0.0.1               one node with two addresses
+  steadfast certs '*.nodes.example'                  one file for all nodes of a domain
   steadfast certs db1.example db2.example --new-ca   a new CA; the old one stays trusted
 
 Each file is for one host: pass it as --tls-cert on a node, or --cert on a client. Pass ca.pem as
@@ -118,7 +119,7 @@ fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'stat
     let mut made = Vec::new();
     for holder in holders {
         let (name, flag) = match holder {
-            CertificateSubjectKind::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
+            CertificateSubjectKind::Node(names) => (format!("{}.pem", file_stem(names[0])), "--tls-cert of this node"),
             CertificateSubjectKind::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
         };
         let key = generate_key()?;
@@ -127,6 +128,10 @@ fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'stat
         made.push((name, flag));
     }
     Ok(made)
+}
+
+fn file_stem(host: &str) -> String {
+    host.replace('*', "wildcard")
 }
 
 /// Rejects names that are invalid in a certificate or would share a file.
@@ -138,11 +143,13 @@ fn validate_subjects(holders: &[CertificateSubjectKind<'_>]) -> anyhow::Result<(
     let mut files = BTreeSet::new();
     for holder in holders {
         let (names, file) = match holder {
-            CertificateSubjectKind::Node(names) => (*names, names[0].to_owned()),
+            CertificateSubjectKind::Node(names) => (*names, file_stem(names[0])),
             CertificateSubjectKind::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
         };
         for name in names {
-            let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.bytes().all(plain);
+            let is_node = matches!(holder, CertificateSubjectKind::Node(_));
+            let domain = name.strip_prefix("*.").filter(|domain| is_node && domain.contains('.')).unwrap_or(name);
+            let is_name = domain.starts_with(|c: char| c.is_ascii_alphanumeric()) && domain.bytes().all(plain);
             if !is_name && name.parse::<IpAddr>().is_err() {
                 bail!("{name:?} is not a host name or IP address; omit the port. Nothing was created");
             }

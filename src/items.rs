@@ -1,9 +1,10 @@
-//! The NDJSON encoding of collections in exports.
+//! The NDJSON encoding of keys and collections in exports.
 
 use steadfast_cli::api::bulk::Line;
 use steadfast_cli::api::command::Word;
 use steadfast_codec::types::LogTime;
 use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
+use steadfast_state::machine::StoredKeyValue;
 
 /// Makes the lines of one collection: a first one, then continuation lines.
 #[derive(Debug)]
@@ -29,6 +30,16 @@ impl CollectionExportEncoder {
         let line = std::mem::replace(&mut self.next, more);
         Some(Line { items: Some(items), fields_expire_at_ms: page.field_deadlines, ..line })
     }
+}
+
+/// Returns the lines of a key, with its TTL as of `now`.
+pub(crate) fn key_lines(stored: &StoredKeyValue, now: LogTime) -> impl Iterator<Item = Line> {
+    let expires_at_ms = stored.deadline().map(|deadline| deadline.0);
+    let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(now.0));
+    let complete = |line| Line { db: stored.db().number(), ttl_ms, expires_at_ms, ..line };
+    let string = stored.as_string().map(|plain| complete(Line::of(stored.key(), plain.value_bytes())));
+    let collection = stored.as_collection().map(|it| collection_lines(complete(Line::of_key(stored.key())), it));
+    string.into_iter().chain(collection.into_iter().flatten())
 }
 
 /// Returns all lines of a collection, with its expired fields too.

@@ -4,6 +4,7 @@
 //!   steadfast start ...     config -> server -> http, resp -> steadfast_raft::node
 //!   steadfast dev ...       dev -> processes of `steadfast start`
 //!   steadfast jepsen ...    tools -> the program steadfast-jepsen, in place of this one
+//!   steadfast backup ...    backup, as for restore and cluster recover
 //!   steadfast completions   clap_complete
 //!   steadfast anything else steadfast_cli
 //! ```
@@ -13,11 +14,13 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
+use steadfast_cli::command::cluster::ClusterSubcommand;
 use steadfast_cli::command::{self as client, tool};
 use steadfast_cli::exit::{self, Exit};
 
 mod access;
 mod allocator;
+mod backup;
 mod certs;
 mod config;
 mod dev;
@@ -27,7 +30,6 @@ mod http;
 mod items;
 mod listener;
 mod memory;
-mod offline_export;
 #[cfg(test)]
 mod reference;
 mod resp;
@@ -100,6 +102,15 @@ enum TopLevelCommand {
     /// Create a CA and certificates for nodes and clients
     #[command(long_about = certs::HELP)]
     Certs(certs::CertsFlags),
+    /// Save the whole cluster as of one instant
+    #[command(long_about = backup::create::HELP)]
+    Backup(backup::create::BackupFlags),
+    /// Fill an empty cluster from a backup, or check one
+    #[command(long_about = backup::restore::HELP)]
+    Restore(backup::restore::RestoreFlags),
+    /// Write the man pages into a directory
+    #[command(hide = true)]
+    ManPages { directory: std::path::PathBuf },
     /// Hold a temporary directory for `dev`, until standard input closes
     #[command(hide = true)]
     DevScratch,
@@ -161,7 +172,15 @@ fn main() -> ExitCode {
     }
     let ended = match args.command {
         TopLevelCommand::Client(client::CliCommand::Export(export)) if !export.data.is_empty() => {
-            return client::report_result(offline_export::export_offline(&export, args.client.db), &args.client);
+            return client::report_result(backup::export::export_offline(&export, args.client.db), &args.client);
+        }
+        TopLevelCommand::Client(client::CliCommand::Cluster(ClusterSubcommand::Recover(recover))) => {
+            return client::report_result(backup::recover::recover(&recover), &args.client);
+        }
+        TopLevelCommand::Backup(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
+        TopLevelCommand::Restore(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
+        TopLevelCommand::ManPages { directory } => {
+            clap_mangen::generate_to(build_cli(), directory).context("the man pages cannot be written")
         }
         TopLevelCommand::Client(command) => return command.run(&args.client),
         TopLevelCommand::Start(mut flags) => {

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
+use crate::access::token_file::reload_token;
 use crate::config::{ServerFlags, ValidatedConfig};
 use crate::http::{FILES_WANTED, HttpSharedState};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
@@ -69,6 +70,9 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
         .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
     if let Some(limit_bytes) = config.memory_limit_bytes {
         runtime.spawn(memory::release_freed_pages_near_limit(limit_bytes));
+    }
+    if let Some(path) = config.token_file.clone() {
+        runtime.spawn(reload_token(path, config.token.clone()));
     }
     let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads)));
     drop(others);

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use steadfast_cli::api::backup::StoredBackup;
 use steadfast_cli::api::cache::Rank;
 use steadfast_cli::api::cluster::InitRequest;
 use steadfast_cli::api::command::Word;
@@ -112,6 +113,7 @@ pub(crate) async fn sessions(client: &Client) -> Result<(), Error> {
     tokio::select! {
         () = session.in_doubt(ttl / 5) => println!("another may soon have the lock"),
         () = session.ended() => println!("another may have the lock"),
+        lost = lock.lost() => lost?,
         fenced = async { lock.fenced_client().delete(b"every/draft", &Condition::Always).await } => drop(fenced?),
     }
     lock.release().await?;
@@ -163,6 +165,13 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     let cache = client.cache(endpoint).await?;
     println!("{} hits, {} misses, {} evicted", cache.hits, cache.misses, cache.evicted);
     println!("{} keys stand out", client.top_keys(endpoint, Rank::Bytes, 5).await?.keys.len());
+
+    let (mut backup, mut file) = (client.backup().await?, Vec::new());
+    while let Some(chunk) = backup.next().await? {
+        file.extend_from_slice(&chunk);
+    }
+    client.record_backup(StoredBackup { taken_at_ms: 1_798_000_000_000 }).await?;
+    println!("a backup of {} bytes, at release {}", file.len(), client.finish_upgrade().await?.release);
 
     let hash = client.shard_hash(endpoint, 1).await?;
     let snapshot = client.snapshot(1).await?;

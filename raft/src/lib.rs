@@ -15,6 +15,7 @@
 //!
 //! Each layer uses only those below it. A test enforces that.
 
+pub mod backup;
 pub mod cluster;
 pub mod mutant;
 pub mod node;

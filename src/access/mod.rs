@@ -35,6 +35,7 @@ pub(crate) mod edit;
 pub(crate) mod secret;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod token_file;
 
 /// The user whose password is the cluster token. Without a token, every client is this user.
 pub(crate) const DEFAULT_USER: &str = "default";

@@ -70,6 +70,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) zone: Option<String>,
     /// The cluster token, required of clients and peers.
     pub(crate) token: ClusterToken,
+    pub(crate) token_file: Option<PathBuf>,
     /// Where the audit log goes, if not to standard error.
     pub(crate) audit_log: Option<PathBuf>,
     /// How to speak TLS, if at all.
@@ -169,6 +170,7 @@ impl ConfigLayer {
             seeds,
             zone,
             token,
+            token_file: self.token_file.clone(),
             audit_log: self.audit_log,
             tls,
             memory_limit_bytes,
@@ -236,6 +238,7 @@ impl ConfigLayer {
         let election_min = number(self.election_ms_min, ms(default.election_min));
         let election_max = number(self.election_ms_max, ms(default.election_max));
         let idempotency_ttl = number(self.idempotency_ttl_ms, ms(default.idempotency_ttl));
+        let scrub_interval = number(self.scrub_interval_ms, ms(default.scrub_interval));
         let key = bytes(self.key_bytes_max, default.key_bytes_max as u64);
         let segment = bytes(self.segment_bytes, default.segment_bytes);
         let segments = number(self.segments_max, default.segments_max as u64);
@@ -253,6 +256,7 @@ impl ConfigLayer {
         check_at_most("election_ms_max", election_max, ELECTION_MS_MAX, "a minute")?;
         check_at_least("idempotency_ttl_ms", idempotency_ttl, 1_000, "a second")?;
         check_at_most("idempotency_ttl_ms", idempotency_ttl, 7 * 24 * 3_600_000, "a week")?;
+        check_at_least("scrub_interval_ms", scrub_interval, 100, "100 ms")?;
         check_at_least("key_bytes_max", key, limits::KEY_BYTES_MAX as u64, "1KiB")?;
         check_at_most("key_bytes_max", key, limits::LONG_KEY_BYTES_MAX as u64, "256KiB")?;
         check_at_least("segment_bytes", segment, limits::SEGMENT_BYTES_MIN, "16MiB")?;
@@ -274,6 +278,8 @@ impl ConfigLayer {
             memory_bytes_max: self.memory_max.map(|ByteSizeSetting(bytes)| bytes).or(memory),
             request_limits: self.validated_request_limits(limit_bytes)?,
             idempotency_ttl: Duration::from_millis(idempotency_ttl),
+            scrub_interval: Duration::from_millis(scrub_interval),
+            holds_upgrade: self.hold_upgrade.unwrap_or(false),
             busy_requests_min: limits::BUSY_REQUESTS_MIN,
         })
     }
@@ -366,7 +372,7 @@ fn parse_listen_address(
     Ok(address)
 }
 
-fn read_token_file(path: &Path) -> Result<ClusterToken, ConfigError> {
+pub(crate) fn read_token_file(path: &Path) -> Result<ClusterToken, ConfigError> {
     let refuse = |why: String| ConfigError::InvalidValue {
         key: "token_file",
         value: path.display().to_string(),

@@ -186,6 +186,18 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "how long the reply to a write with an [idempotency key](reference/idempotency.md) is kept; a second to a week",
     ),
     setting_without_flag(
+        "scrub_interval_ms",
+        "3600000",
+        "ms",
+        "how often each replica is [checked and repaired](reference/scrubbing.md); at least 100",
+    ),
+    setting_without_flag(
+        "hold_upgrade",
+        "false",
+        "boolean",
+        "keep a [rollback](membership.md#hold-an-upgrade-open) possible until `cluster finish-upgrade`",
+    ),
+    setting_without_flag(
         "key_bytes_max",
         "64KiB",
         "bytes",

@@ -28,7 +28,8 @@ STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the envi
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
 election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
 redis_timeout_ms (4000), redis_close_on_timeout (false), redis_split_multi_key (false),
-redis_lease_reads (false), idempotency_ttl_ms (600000),
+redis_lease_reads (false), idempotency_ttl_ms (600000), scrub_interval_ms (3600000),
+hold_upgrade (false),
 key_bytes_max (64KiB), value_bytes_max (32MiB),
 request_bytes_max (64MiB), command_args_max (1048576), transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
@@ -180,6 +181,13 @@ pub(crate) struct ConfigLayer {
     /// How long the reply to a write with an idempotency key is kept, in milliseconds.
     #[arg(skip)]
     pub(crate) idempotency_ttl_ms: Option<IntegerSetting>,
+    /// How often each replica is checked, in milliseconds.
+    #[arg(skip)]
+    pub(crate) scrub_interval_ms: Option<IntegerSetting>,
+    /// Whether an upgrade waits for `cluster finish-upgrade`.
+    #[arg(skip)]
+    #[serde(default, deserialize_with = "deserialize_bool")]
+    pub(crate) hold_upgrade: Option<bool>,
     /// Number of segments that forces shards to snapshot.
     #[arg(skip)]
     pub(crate) segments_max: Option<IntegerSetting>,
@@ -269,6 +277,8 @@ impl ConfigLayer {
             election_ms_min: self.election_ms_min.or(below.election_ms_min),
             election_ms_max: self.election_ms_max.or(below.election_ms_max),
             key_bytes_max: self.key_bytes_max.or(below.key_bytes_max),
+            scrub_interval_ms: self.scrub_interval_ms.or(below.scrub_interval_ms),
+            hold_upgrade: self.hold_upgrade.or(below.hold_upgrade),
             idempotency_ttl_ms: self.idempotency_ttl_ms.or(below.idempotency_ttl_ms),
             segment_bytes: self.segment_bytes.or(below.segment_bytes),
             segments_max: self.segments_max.or(below.segments_max),

@@ -11,6 +11,7 @@
 
 use std::ffi::OsString;
 
+pub(crate) use self::check::read_token_file;
 pub(crate) use self::check::{RedisTimeout, TlsSettings, ValidatedConfig};
 pub(crate) use self::error::ConfigError;
 pub(crate) use self::keys::unknown_variable_warnings;
@@ -140,6 +141,7 @@ mod tests {
             ("tls_ca", "ca.pem"),
             ("tls_client_certs", "true"),
             ("tls_optional", "true"),
+            ("hold_upgrade", "true"),
             ("memory_limit", "4GiB"),
             ("memory_max", "1GiB"),
             ("threads", "3"),
@@ -148,6 +150,7 @@ mod tests {
             ("election_ms_max", "300"),
             ("key_bytes_max", "2KiB"),
             ("idempotency_ttl_ms", "5000"),
+            ("scrub_interval_ms", "7000"),
             ("segment_bytes", "32MiB"),
             ("segments_max", "9"),
             ("log_memory_bytes_max", "64MiB"),
@@ -167,6 +170,8 @@ mod tests {
             election_max: Duration::from_millis(300),
             key_bytes_max: 2 << 10,
             idempotency_ttl: Duration::from_secs(5),
+            scrub_interval: Duration::from_secs(7),
+            holds_upgrade: true,
             segment_bytes: 32 << 20,
             segments_max: 9,
             log_memory_bytes_max: 64 << 20,
@@ -226,8 +231,11 @@ mod tests {
         assert_config_error(load_config("segments_max = \"+3\"", &[], &[]), &["segments_max", "whole number"]);
         assert_config_error(load_config("insecure = \"maybe\"", &[], &[]), &["insecure", "true"]);
         assert_config_error(load_config("data = ", &[], &[]), &["line 1"]);
-        assert_config_error(load_config("", &[("STEADFAST_MEMORY_MAX", "1MB")], &[]), &["STEADFAST_MEMORY_MAX", "MiB"]);
-        assert_config_error(config_from_flags(&["--memory-max", "1MB"]), &["--memory-max", "MiB"]);
+        assert_config_error(
+            load_config("", &[("STEADFAST_MEMORY_MAX", "1meg")], &[]),
+            &["STEADFAST_MEMORY_MAX", "MiB"],
+        );
+        assert_config_error(config_from_flags(&["--memory-max", "1meg"]), &["--memory-max", "MiB"]);
     }
 
     #[test]
@@ -297,12 +305,16 @@ mod tests {
 
     #[test]
     fn sizes_parse_with_units() {
-        for (text, bytes) in
-            [("7", 7), ("7B", 7), ("64KiB", 64 << 10), ("512MiB", 512 << 20), ("2GiB", 2 << 30), ("1TiB", 1 << 40)]
-        {
+        let own =
+            [("7", 7), ("7B", 7), ("64KiB", 64 << 10), ("512MiB", 512 << 20), ("1TiB", 1 << 40), ("1.5 GiB", 3 << 29)];
+        let others =
+            [("512mb", 512 << 20), ("1GB", 1 << 30), ("512Mi", 512 << 20), ("2G", 2_000_000_000), ("0.25k", 250)];
+        for (text, bytes) in own.into_iter().chain(others) {
             assert_eq!(text.parse(), Ok(ByteSizeSetting(bytes)), "{text}");
         }
-        for text in ["", "MiB", "1 MiB", "1mib", "1MB", "1.5GiB", "-1", "+1", "99999999TiB", "1KiBB"] {
+        for text in
+            ["", "MiB", "1 ", "1.5", ".5GiB", "1.GiB", "1.2.3GiB", "1\u{e9}", "1Pi", "-1", "+1", "99999999TiB", "1KiBB"]
+        {
             assert!(text.parse::<ByteSizeSetting>().is_err(), "{text}");
         }
     }

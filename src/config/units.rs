@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
-/// A number of bytes: `4096`, `64KiB`, `512MiB`, `2GiB`.
+/// A number of bytes, in the units of Redis or Kubernetes: `4096`, `512MiB`, `512Mi`, `512mb`, `1.5GB`, `2G`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ByteSizeSetting(pub(crate) u64);
 
@@ -19,18 +19,30 @@ impl FromStr for ByteSizeSetting {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let refuse = || format!("\"{text}\" is not a size; use bytes or KiB, MiB, GiB, TiB, such as 512MiB");
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let shift = match unit {
-            "" | "B" => 0,
-            "KiB" => 10,
-            "MiB" => 20,
-            "GiB" => 30,
-            "TiB" => 40,
-            _ => return Err(refuse()),
-        };
-        let bytes = number.parse().ok().and_then(|number: u64| number.checked_mul(1 << shift));
+        let (number, unit) = text.split_at(text.bytes().take_while(|it| it.is_ascii_digit() || *it == b'.').count());
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+        let unit_bytes = unit_bytes(unit).filter(|bytes| 1 < *bytes || whole == number);
+        let bytes = unit_bytes.and_then(|unit_bytes| {
+            let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+            let part = fraction.parse::<u128>().ok()?.checked_mul(unit_bytes.into())? / scale;
+            whole.parse::<u64>().ok()?.checked_mul(unit_bytes)?.checked_add(part.try_into().ok()?)
+        });
         bytes.map(Self).ok_or_else(refuse)
+    }
+}
+
+/// In both, a lone letter is a power of 1,000. In Redis `mb` is a power of 1,024, as `Mi` is in Kubernetes.
+fn unit_bytes(unit: &str) -> Option<u64> {
+    let unit = unit.strip_prefix(' ').filter(|unit| !unit.is_empty()).unwrap_or(unit).to_ascii_lowercase();
+    if ["", "b"].contains(&&*unit) {
+        return Some(1);
+    }
+    let (letter, rest) = unit.split_at_checked(1)?;
+    let (_, power) = ["k", "m", "g", "t"].into_iter().zip(1..).find(|(known, _)| *known == letter)?;
+    match rest {
+        "" => Some(1_000_u64.pow(power)),
+        "b" | "i" | "ib" => Some(1_024_u64.pow(power)),
+        _ => None,
     }
 }
 

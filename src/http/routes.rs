@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
+use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, StoredBackup};
 use steadfast_cli::api::bulk::ImportAnswer;
 use steadfast_cli::api::cache::{CacheView, TopKeys};
 use steadfast_cli::api::channel::{ChannelEvent, PublishAnswer};
@@ -15,7 +16,7 @@ use steadfast_cli::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::list::ListAnswer;
 use steadfast_cli::api::many::{BatchRequest, ManyAnswer, MgetRequest};
-use steadfast_cli::api::membership::{JoinRequest, Operation, Operations, Plan};
+use steadfast_cli::api::membership::{FinishedUpgrade, JoinRequest, Operation, Operations, Plan, ReplicasRequest};
 use steadfast_cli::api::namespace::{NamespaceRequest, NamespacesView};
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_cli::api::routing::Routing;
@@ -26,7 +27,7 @@ use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
 use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 
-use super::control::{self, cache, init, libraries, membership, namespaces, shards, users};
+use super::control::{self, backup, cache, init, libraries, membership, namespaces, shards, users};
 use super::events::{channels, leaders, watch};
 use super::multi_key::{self, MgetOrBatch};
 use super::route::RouteHandler::{self, Call, Immediate, View};
@@ -105,6 +106,11 @@ impl HttpRoute {
         self.parameters(&["dry_run", "plan", "reason", "timeout"])
             .responses(PLANNED_OR_STARTED)
             .error_statuses(&[400, 403, 408, 409, 412, 413, 503, 504])
+    }
+
+    const fn with_backup_step_docs(self) -> Self {
+        let problems = &[400, 408, 409, 413, 415, 503, 504];
+        self.parameters(&["timeout"]).responses(&[(204, "Done.", BodyKind::None)]).error_statuses(problems)
     }
 
     const fn with_user_change_docs(self) -> Self {
@@ -306,6 +312,24 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .body(BodyKind::Lines)
         .responses(&[ok_json_response::<ImportAnswer>("All lines are imported.")])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 503, 504, 507]),
+    declare_route("GET", "/v1/backup", "backup", call!(backup::stream_backup))
+        .summary("Streams a backup of the whole cluster at one instant.")
+        .with_metric_label_and_access("backup", RequiredAccess::Admin)
+        .parameters(&["timeout"])
+        .responses(&[(200, "A file for `steadfast restore`, which detects a truncated one.", BodyKind::Bytes)])
+        .error_statuses(&[400, 503]),
+    declare_route("POST", "/v1/backup/stored", "recordBackup", call!(backup::record_backup))
+        .summary("Records that a backup was stored, for metrics.")
+        .body(json_body::<StoredBackup>())
+        .with_backup_step_docs(),
+    declare_route("POST", "/v1/restore/begin", "beginRestore", call!(backup::begin_restore))
+        .summary("Makes an empty cluster ready for the keys of a backup, and raises its revisions. Idempotent.")
+        .body(json_body::<BeginRestoreRequest>())
+        .with_backup_step_docs(),
+    declare_route("POST", "/v1/restore/finish", "finishRestore", call!(backup::finish_restore))
+        .summary("Sets the users and settings of that backup. Idempotent.")
+        .body(json_body::<FinishRestoreRequest>())
+        .with_backup_step_docs(),
     declare_route("POST", "/v1/cluster/init", "init", call!(init::bootstrap_cluster))
         .summary("Bootstraps a cluster. Idempotent.")
         .parameters(&["timeout"])
@@ -427,6 +451,16 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/placement/resume", "resumePlacement", RESUME)
         .summary("Resumes replica moves.")
         .with_cluster_change_docs(),
+    declare_route("POST", "/v1/cluster/replicas", "setReplicas", call!(membership::set_replica_count))
+        .summary("Changes how many replicas each shard has.")
+        .body(json_body::<ReplicasRequest>())
+        .with_cluster_change_docs()
+        .error_statuses(&[400, 403, 408, 409, 412, 413, 415, 503, 504]),
+    declare_route("POST", "/v1/cluster/finish-upgrade", "finishUpgrade", call!(membership::finish_upgrade))
+        .summary("Ends an upgrade that nodes hold open. Idempotent.")
+        .parameters(&["timeout"])
+        .responses(&[ok_json_response::<FinishedUpgrade>("The features of this release are enabled.")])
+        .error_statuses(&[400, 403, 409, 503, 504]),
     declare_route("GET", "/v1/operations", "operations", View(membership::handle_list_operations))
         .summary("Recent administrative operations.")
         .with_metric_label_and_access("cluster", RequiredAccess::Login)

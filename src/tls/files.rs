@@ -15,12 +15,17 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use steadfast_cli::client::tls::provider;
+use steadfast_cli::client::tls::without_byte_order_marks;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
+use super::chain::{chain_expiry_s, has_host_names, is_ca, is_version_1, put_own_certificate_first};
 use super::verifier::PeerCertVerifier;
 use crate::config::{ConfigError, TlsSettings};
+
+const VERSION_1: &str = "it is of X.509 version 1, which has no host names; sign it again with them, as with `openssl x509 -req \
+                         -extfile <(echo subjectAltName=DNS:HOST)`, or use `steadfast certs HOST`";
+const CA_AS_LEAF: &str = "it is a CA's certificate (CA:TRUE), as `openssl req -x509` makes by default, which cannot also be a \
+                          node's; add `-addext basicConstraints=CA:FALSE`, or use `steadfast certs HOST`";
 
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
@@ -40,7 +45,7 @@ pub(super) struct TlsConfigs {
     pub(super) peers: Arc<ServerConfig>,
     /// For nodes that this one connects to.
     pub(super) outbound: Arc<ClientConfig>,
-    /// When this node's certificate expires, in Unix seconds.
+    /// When this node's certificate, or one that it depends on, expires, in Unix seconds.
     pub(super) expires_s: u64,
 }
 
@@ -53,7 +58,9 @@ impl fmt::Debug for TlsFileContents {
 impl TlsFileContents {
     pub(super) fn read(settings: &TlsSettings) -> Result<Self, ConfigError> {
         let read = |key, path: &Path| {
-            std::fs::read(path).map_err(|why| tls_file_error(key, path, format!("it cannot be read: {why}")))
+            let text =
+                std::fs::read(path).map_err(|why| tls_file_error(key, path, format!("it cannot be read: {why}")));
+            text.map(|text| without_byte_order_marks(&text))
         };
         Ok(Self {
             certificate: read("tls_cert", &settings.cert)?,
@@ -65,18 +72,22 @@ impl TlsFileContents {
     pub(super) fn build_configs(&self, settings: &TlsSettings) -> Result<TlsConfigs, ConfigError> {
         let provider = provider();
         let (cert, key, ca) = (&settings.cert, &settings.key, &settings.ca);
-        let chain = parse_certificates("tls_cert", cert, &self.certificate)?;
+        let mut chain = parse_certificates("tls_cert", cert, &self.certificate)?;
         let secret = PrivateKeyDer::from_pem_slice(&self.key)
-            .map_err(|_no_key| tls_file_error("tls_key", key, "it holds no PEM private key (BEGIN PRIVATE KEY)"))?;
+            .map_err(|_no_key| tls_file_error("tls_key", key, why_no_key(&self.key)))?;
+        put_own_certificate_first(&mut chain, &secret, &provider);
         let mut roots = RootCertStore::empty();
         for root in parse_certificates("tls_ca", ca, &self.ca)? {
             let why = "it holds a certificate that is not valid as a CA";
             roots.add(root).map_err(|error| tls_file_error("tls_ca", ca, format!("{why}: {error}")))?;
         }
         let roots = Arc::new(roots);
-        let expires_s = expiry_s(&chain[0])
+        let expires_s = chain_expiry_s(&chain, &parse_certificates("tls_ca", ca, &self.ca)?)
             .ok_or_else(|| tls_file_error("tls_cert", cert, "its first certificate is malformed"))?;
         verify_own_certificate(&chain, &roots, &provider, settings, expires_s)?;
+        if !has_host_names(&chain[0]) {
+            tracing::warn!(certificate = %cert.display(), "the certificate has no subjectAltName, so clients will refuse it: they ignore its CN");
+        }
         let own = CertifiedKey::from_der(chain, secret, &provider).map_err(|error| {
             let why = if matches!(error, Error::InconsistentKeys(_)) {
                 format!("it does not match the certificate in {}", cert.display())
@@ -144,9 +155,11 @@ fn verify_own_certificate(
         .and_then(|own| verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], now, algorithms));
     let Err(error) = checked else { return Ok(()) };
     let why = match error {
+        _ if is_version_1(&chain[0]) => VERSION_1.to_owned(),
+        _ if is_ca(&chain[0]) => CA_AS_LEAF.to_owned(),
         _ if expires_s < now_s => {
             let days = (now_s - expires_s) / DAY_S;
-            format!("it expired {days} days ago; replace it")
+            format!("it expired {days} days ago, or a certificate that signed it did; replace it")
         }
         Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
             "it is not valid yet; is this machine's clock right?".to_owned()
@@ -163,6 +176,14 @@ fn verify_own_certificate(
     Err(tls_file_error("tls_cert", &settings.cert, why))
 }
 
+fn why_no_key(text: &[u8]) -> &'static str {
+    if String::from_utf8_lossy(text).contains("ENCRYPTED") {
+        "it is encrypted with a passphrase; decrypt it with `openssl pkey -in FILE -out NEW`, and keep that private"
+    } else {
+        "it holds no PEM private key (BEGIN PRIVATE KEY)"
+    }
+}
+
 /// Reads all certificates of a file, one at least.
 fn parse_certificates(
     key: &'static str,
@@ -175,12 +196,6 @@ fn parse_certificates(
         return Err(tls_file_error(key, path, "it holds no PEM certificate (BEGIN CERTIFICATE)"));
     }
     Ok(read)
-}
-
-/// Returns when a certificate expires.
-fn expiry_s(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let certificate = Certificate::from_der(certificate).ok()?;
-    Some(certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }
 
 fn tls_file_error(key: &'static str, path: &Path, why: impl Into<String>) -> ConfigError {

@@ -25,6 +25,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use crate::config::{ConfigError, TlsSettings};
 use files::{DAY_S, TlsConfigs, TlsFileContents};
 
+mod chain;
 mod files;
 pub(crate) mod peers;
 mod stream;

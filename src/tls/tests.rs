@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use steadfast_raft::sys::net::{PeerAddress, PeerNetwork};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -161,4 +162,37 @@ fn an_expired_certificate_is_refused() {
     certs::write_expired_certificate(own.path(), "a").expect("a certificate");
     let why = load_error(node_tls_settings(own.path()));
     assert!(why.contains("expired 2 days ago"), "{why}");
+}
+
+/// Returns a certificate for `name` that expires in this year, and what signs with its key.
+fn issue(name: &str, year: i32, is_ca: bool, by: Option<&Issuer<'_, KeyPair>>) -> (String, Issuer<'static, KeyPair>) {
+    let (key, mut params) =
+        (KeyPair::generate().expect("a key"), CertificateParams::new([name.to_owned()]).expect("a name"));
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_after = rcgen::date_time_ymd(year, 1, 1);
+    params.is_ca = if is_ca { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
+    let signed = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, by));
+    (signed.expect("it is valid").pem(), Issuer::new(params, key))
+}
+
+#[test]
+fn common_mistakes_in_certificate_files_are_accepted_or_explained() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let load = |parts: &[&str], ca: &str| {
+        let settings = node_tls_settings(directory.path());
+        fs::write(&settings.cert, parts.concat()).and_then(|()| fs::write(&settings.ca, ca)).expect("there is room");
+        TlsContext::load(settings).map(|tls| tls.current().expires_s).map_err(|error| error.to_string())
+    };
+    let (root, by_root) = issue("root", 2200, true, None);
+    let (middle, by_middle) = issue("middle", 2100, true, Some(&by_root));
+    let (leaf, own) = issue("leaf", 2150, false, Some(&by_middle));
+    let (key, year_2100_s) = (own.key().serialize_pem(), 4_102_444_800);
+    assert_eq!(load(&[&leaf, &middle, &key], &root), Ok(year_2100_s));
+    assert_eq!(
+        load(&["\u{feff}", &root, &middle, "\u{feff}", &leaf, &key], &format!("\u{feff}{root}")),
+        Ok(year_2100_s)
+    );
+    let is_explained = |result: Result<u64, String>, words| result.is_err_and(|why| why.contains(words));
+    assert!(is_explained(load(&[&root, &by_root.key().serialize_pem()], &root), "CA:TRUE"));
+    assert!(is_explained(load(&[&leaf, &key.replace("PRIVATE", "ENCRYPTED PRIVATE")], &root), "passphrase"));
 }

@@ -456,7 +456,7 @@ fn node_refuses_to_start_with_invalid_settings() {
     };
     refused(&["--advertise-peer", "0.0.0.0:7401"], &["advertise_peer", "0.0.0.0:7401"]);
     refused(&["--advertise-http", "[::]:7301"], &["advertise_http", "[::]:7301"]);
-    refused(&["--memory-max", "1MB"], &["MiB"]);
+    refused(&["--memory-max", "1meg"], &["MiB"]);
     refused(&["--no-such-flag"], &["--no-such-flag"]);
     let mut open = NodeProcess::new(root.path(), "open", "");
     open.http = "0.0.0.0:7301".parse().expect("an address");

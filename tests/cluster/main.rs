@@ -40,6 +40,7 @@
 
 use std::time::{Duration, Instant};
 
+mod backup;
 mod bad_json;
 mod balancers;
 mod bench;
@@ -70,6 +71,7 @@ mod process;
 mod redis;
 #[path = "../../src/reference.rs"]
 mod reference;
+mod scrub;
 mod segments;
 mod sessions;
 mod size;

@@ -172,3 +172,26 @@ fn repeat_with_an_idempotency_key_gets_the_first_reply_after_a_restart_of_all_no
     }
     assert_eq!(send(&cluster, 1, &"k".repeat(256), requests[0]).0, 400);
 }
+
+#[test]
+fn command_and_its_children_end_when_the_lock_is_released_or_its_wrapper_is_killed() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    // The output stays open while the grandchild lives, which is until the test's input closes.
+    let script = Some("exec 3<&0; trap '' USR1; cat <&3 & trap 'echo signalled' USR1; echo up; wait; wait");
+    let mut holder = spawn(&cluster, "lock job --ttl 5s", script);
+    read_line(&mut holder);
+    let (_input, send) = (holder.stdin.take(), |method, target: &str| cluster.client(0).send(method, target, &[], b""));
+    let claim = send("GET", "/v1/locks/job").expect("it answers").json()["holders"][0].clone();
+    assert!(claim["value"].as_str().is_some_and(|it| it.ends_with(&format!("pid {}", holder.id()))), "{claim}");
+    send("DELETE", &format!("/v1/locks/job?session={}", claim["session"])).expect("it answers");
+    assert_eq!(exit_code(holder), Some(7));
+
+    let mut holder = spawn(&cluster, "lock job --ttl 5s", script);
+    read_line(&mut holder);
+    let _input = holder.stdin.take();
+    // It passes a signal on only once it has started all that it needs.
+    kill_process(Pid::from_child(&holder), Signal::USR1).expect("it runs");
+    assert_eq!(read_line(&mut holder), "signalled");
+    holder.kill().expect("it runs");
+    assert_eq!(exit_code(holder), None);
+}

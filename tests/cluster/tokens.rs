@@ -211,3 +211,43 @@ fn users_can_log_in_at_every_node_and_without_a_majority() {
         assert!(!said.contains(secret) && !line.to_string().contains(secret), "{secret}");
     }
 }
+
+#[test]
+fn cluster_token_is_replaced_node_by_node_without_a_stop() {
+    let mut cluster = start_with_tokens([TOKEN; 3]);
+    assert!(cluster.run_init("30s").status.success());
+    let accepts = |node: &NodeProcess, token| {
+        let mut client = node.client();
+        client.token = Some(token);
+        client.send("GET", "/v1/version", &[], b"").is_ok_and(|response| response.status == 200)
+    };
+    cluster.files.iter().for_each(|file| std::fs::write(file, format!("{TOKEN}\r\n{OTHER}\r\n")).expect("it is there"));
+    eventually("all accept both", || {
+        cluster.nodes.iter().all(|it| accepts(it, TOKEN) && accepts(it, OTHER)).then_some(())
+    });
+    // One is a step ahead of the others, and must connect to them anew.
+    std::fs::write(&cluster.files[0], format!("{OTHER}\n{TOKEN}\n")).expect("it is there");
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start_with_flags(&["--token-file", cluster.files[0].to_str().expect("text")]);
+    eventually("it is back", || cluster.nodes[0].responds_ok("/readyz").then_some(()));
+    cluster.files.iter().for_each(|file| std::fs::write(file, OTHER).expect("it is there"));
+    eventually("none accepts the old one", || cluster.nodes.iter().all(|it| !accepts(it, TOKEN)).then_some(()));
+    assert!(cluster.run_cli(&["put", "k", "v"], Some(1)).status.success());
+}
+
+#[test]
+fn probes_pass_in_plaintext_where_client_certificates_are_required() {
+    let (_turn, root) = (acquire_shared_permit(), tempfile::tempdir().expect("a temporary directory"));
+    let made = Command::new(PROGRAM).args(["certs", "*.nodes.example", "--dir"]).arg(root.path()).output();
+    assert!(made.expect("it starts").status.success());
+    let directory = root.path().display();
+    let tls = format!(
+        "tls_cert = '{directory}/wildcard.nodes.example.pem'\ntls_ca = '{directory}/ca.pem'\ntls_client_certs = true"
+    );
+    let mut node = NodeProcess::new(root.path(), "n1", &format!("{SMALL}{tls}"));
+    node.start();
+    eventually("it lives", || node.responds_ok("/livez").then_some(()));
+    let code = |target| node.client().send("GET", target, &[], b"").expect("it answers").problem_code();
+    assert_eq!([code("/v1/version"), code("/metrics")], ["tls-required"; 2]);
+    assert_ne!(code("/readyz"), "tls-required");
+}

@@ -40,3 +40,5 @@ pub const ROUTE: &str = "steadfast-route";
 pub const SERVER_TIMING: &str = "server-timing";
 /// How many lines of a failed import were definitely processed.
 pub const IMPORT_LINES: &str = "steadfast-import-lines";
+/// On an export from which the user's permissions may hide keys.
+pub const PARTIAL: &str = "steadfast-partial";

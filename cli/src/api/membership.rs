@@ -108,6 +108,9 @@ pub struct Operation {
     pub replaces: Option<u32>,
     /// The new node's peer address.
     pub peer: Option<String>,
+    /// The new replica count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u16>,
     /// The address that the request came from.
     pub by: String,
     /// The operator's reason.
@@ -152,6 +155,8 @@ pub enum Kind {
     Pause,
     /// Resume replica moves.
     Resume,
+    /// Changes the replica count.
+    Replicas,
 }
 
 /// The state of an operation.
@@ -164,4 +169,19 @@ pub enum State {
     Done,
     /// Aborted, leaving the cluster as it was.
     Failed,
+}
+
+/// The body of `POST /v1/cluster/replicas`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicasRequest {
+    /// Replicas of each shard: odd, and at least 3.
+    pub replicas: u16,
+}
+
+/// The response to `POST /v1/cluster/finish-upgrade`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FinishedUpgrade {
+    /// The release whose features are enabled, such as `0.3`.
+    pub release: String,
 }

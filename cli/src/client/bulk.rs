@@ -104,6 +104,11 @@ impl Export {
         header_number(self.response.headers(), header::STALENESS_MS)
     }
 
+    /// Whether the user's permissions may hide some keys from it.
+    pub fn is_partial(&self) -> bool {
+        self.response.headers().contains_key(header::PARTIAL)
+    }
+
     /// Returns the next chunk, or `None` at the end. Without the end mark the export is truncated.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         let waiting = timeout(EXPORT_CHUNK_TIMEOUT, self.response.chunk());

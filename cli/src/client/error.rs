@@ -113,7 +113,7 @@ impl ClientError {
     }
 
     /// Whether an idempotent request may succeed if it is sent again.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::NoAnswer { .. } => true,
             Self::Problem { problem, .. } => [408, 429, 503, 504].contains(&problem.status),

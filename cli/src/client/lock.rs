@@ -97,6 +97,21 @@ impl Lock {
         &self.session
     }
 
+    /// Waits until the cluster says that it is no longer held, as after an operator has released it. Of a shared lock,
+    /// that is noticed only when the first holder changes.
+    pub async fn lost(&self) -> Result<(), ClientError> {
+        let (Fence { lock: name, token }, mut known) = (&self.fence, self.fence.token);
+        loop {
+            let lock = self.session.client().wait_for_new_holder(name, known).await?;
+            let is_on_later_page = (lock.holders.len() as u64) < lock.holder_count
+                && lock.holders.iter().all(|it| it.fence < Some(*token));
+            if !is_on_later_page && lock.holders.iter().all(|holder| holder.fence != Some(*token)) {
+                return Ok(());
+            }
+            known = lock.first_fence();
+        }
+    }
+
     /// Releases it, or resigns as the leader.
     pub async fn release(self) -> Result<(), ClientError> {
         let (session, name) = (&self.session, &self.fence.lock);

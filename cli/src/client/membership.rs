@@ -7,6 +7,7 @@ use reqwest::{Method, StatusCode};
 
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::membership::{Already, JoinRequest, OPERATIONS_PATH, Operation, Operations, Plan};
+use crate::api::membership::{FinishedUpgrade, ReplicasRequest};
 
 /// Timeout for planning or starting a change, which first contacts any new node. It equals the
 /// server's default.
@@ -57,6 +58,11 @@ pub enum Change {
     Pause,
     /// Resume rebalancing.
     Resume,
+    /// Change the replica count.
+    Replicas {
+        /// Of each shard.
+        count: u16,
+    },
 }
 
 impl Client {
@@ -97,6 +103,12 @@ impl Client {
         })
     }
 
+    /// Ends an upgrade that nodes hold open. No node can go back afterwards. Idempotent.
+    pub async fn finish_upgrade(&self) -> Result<FinishedUpgrade, ClientError> {
+        let call = ApiRequest::new(Method::POST, "/v1/cluster/finish-upgrade".to_owned());
+        self.send(call.with_default_timeout(CHANGE_TIMEOUT)).await?.parse_json(true)
+    }
+
     /// Returns the recent operations, oldest first.
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
         let response =
@@ -132,6 +144,9 @@ impl Change {
             Self::Undrain { node } => post(format!("/v1/cluster/nodes/{node}/undrain")),
             Self::Pause => post("/v1/placement/pause".to_owned()),
             Self::Resume => post("/v1/placement/resume".to_owned()),
+            Self::Replicas { count } => {
+                ApiRequest::post_json("/v1/cluster/replicas".to_owned(), &ReplicasRequest { replicas: *count })
+            }
         };
         call.with_default_timeout(CHANGE_TIMEOUT)
     }

@@ -34,6 +34,7 @@ use crate::api::header;
 use crate::api::session::Fence;
 
 mod answer;
+mod backup;
 pub mod bulk;
 pub mod cache;
 mod call;

@@ -105,7 +105,14 @@ fn config_with_roots(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsC
 }
 
 fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|why| TlsError::Unreadable { path: path.to_owned(), why })
+    let text = std::fs::read(path).map_err(|why| TlsError::Unreadable { path: path.to_owned(), why })?;
+    Ok(without_byte_order_marks(&text))
+}
+
+/// Returns PEM as a parser takes it. Editors on Windows put such a mark first, and joining files moves it further in.
+#[doc(hidden)]
+pub fn without_byte_order_marks(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
 }
 
 fn malformed_file_error(path: &Path, why: &impl ToString) -> TlsError {

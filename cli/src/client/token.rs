@@ -40,7 +40,8 @@ impl Token {
     pub fn read(path: &Path) -> Result<Self, TokenError> {
         let shown = path.display().to_string();
         let text = std::fs::read_to_string(path).map_err(|why| TokenError::Unreadable { path: shown.clone(), why })?;
-        Self::new(&text).ok_or(TokenError::Malformed { path: shown })
+        // A node's file has a second line while its token is being replaced.
+        Self::new(text.trim_start().lines().next().unwrap_or_default()).ok_or(TokenError::Malformed { path: shown })
     }
 
     /// Makes a token of a text, if a header can carry it; space around it is not part of it.

@@ -5,6 +5,7 @@ use crate::client::ClientError;
 /// Command-line hints by problem code. Other codes keep the server's hint.
 const CLI_HINTS: &[(&str, &str)] = &[
     ("bad-cursor", "start again without --resume: an export can resume only on the same cluster"),
+    ("bad-fence", "this cannot be fenced: run it without --fence, or with `env -u STEADFAST_FENCE`"),
     ("bad-json", "add --help to see the usage"),
     ("bad-key", "use a key of 1 to 1024 bytes"),
     ("bad-max-staleness", "--consistency stale --max-staleness 500ms"),
@@ -24,6 +25,7 @@ const CLI_HINTS: &[(&str, &str)] = &[
     ("no-such-route", "steadfast version: is the node older than this client?"),
     ("no-such-shard", "steadfast shard list"),
     ("plan-outdated", "repeat the command to see the new plan"),
+    ("restore-refused", "restore into an empty cluster that is large enough: see `steadfast cluster init --help`"),
     ("snapshot-waiting", "retry, perhaps with a longer --timeout; retrying is safe"),
     ("tls-required", "--ca FILE, or STEADFAST_CA, and --endpoint https://HOST:PORT"),
     ("too-many-items", "send 1 to 1000 keys or operations at a time"),

@@ -28,6 +28,11 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, String> {
     parse_positive_ms(text, "a time to live").map(Duration::from_millis)
 }
 
+pub(super) fn parse_session_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = parse_duration_up_to(text, "a session's TTL", "24h")?;
+    (Duration::from_secs(2) <= ttl).then_some(ttl).ok_or_else(|| "a session's TTL must be at least 2s".to_owned())
+}
+
 pub(super) fn parse_staleness_ms(text: &str) -> Result<u64, String> {
     parse_positive_ms(text, "--max-staleness")
 }

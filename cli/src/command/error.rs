@@ -40,12 +40,17 @@ pub enum CliError {
     LockBusy { name: String },
     #[error("the session has ended or could not be kept alive, so its lock or key may be gone")]
     SessionLost,
+    #[error("no session could be opened: {0}")]
+    NoSession(ClientError),
+    /// A backup, restore or recovery has failed. `state` says what it has left.
+    #[error("{what}")]
+    Failed { what: String, state: String, advice: String, exit: Exit },
     #[error("there is no shard s{shard}; the responding nodes know {}", known.join(", "))]
     NoSuchShard { shard: u32, known: Vec<String> },
 }
 
 impl CliError {
-    pub(super) fn usage(what: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub fn usage(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::Usage { what: what.into(), advice: advice.into() }
     }
 
@@ -56,7 +61,8 @@ impl CliError {
             Self::TruncatedExport { .. } => Exit::Unexpected,
             Self::Unchanged { .. } | Self::NotAppeared { .. } | Self::LockBusy { .. } => Exit::WaitDeadline,
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
-            Self::NoShardsReported { .. } => Exit::Unavailable,
+            Self::NoShardsReported { .. } | Self::NoSession(_) => Exit::Unavailable,
+            Self::Failed { exit, .. } => *exit,
             Self::Refused { .. } => Exit::Refused,
             Self::NoSuchShard { .. } => Exit::NotFound,
         }
@@ -78,8 +84,8 @@ impl CliError {
             (Self::PartlyDeleted { deleted, .. }, _) => {
                 return format!("at least {deleted} keys were deleted, and others may remain");
             }
-            (Self::TruncatedExport { state, .. }, _) => state,
-            (Self::LockBusy { .. }, _) => "the command was not run",
+            (Self::TruncatedExport { state, .. } | Self::Failed { state, .. }, _) => state,
+            (Self::LockBusy { .. } | Self::NoSession(_), _) => "the command was not run",
             (Self::SessionLost, _) => "the command was stopped, and may have done part of its work",
             (_, Exit::OutcomeUnknown) => "unknown: it may have taken effect, or still may",
             (_, Exit::Unavailable) => "unchanged: nothing was applied; it is safe to try again",
@@ -97,11 +103,14 @@ impl CliError {
             }
             Self::PartlyDeleted { .. } => "the same command deletes the rest",
             Self::Unchanged { .. } | Self::NotAppeared { .. } => "repeat the command to wait again",
-            Self::Usage { advice, .. } | Self::Refused { advice, .. } | Self::TruncatedExport { advice, .. } => advice,
+            Self::Usage { advice, .. }
+            | Self::Refused { advice, .. }
+            | Self::TruncatedExport { advice, .. }
+            | Self::Failed { advice, .. } => advice,
             Self::Token(_) => "--token-file with a file that holds a user's token, or the cluster token",
             Self::Tls(_) => "--ca and --cert with PEM files, such as those from `steadfast certs`",
-            Self::LockBusy { .. } => "`steadfast lock NAME` shows who has it; without --wait there is no time limit",
-            Self::NoShardsReported { .. } | Self::SessionLost => "steadfast cluster status",
+            Self::LockBusy { name } => return format!("see who has it: steadfast lock {name:?}"),
+            Self::NoShardsReported { .. } | Self::SessionLost | Self::NoSession(_) => "steadfast cluster status",
             Self::NoSuchShard { .. } => "steadfast shard list",
         }
         .to_owned()

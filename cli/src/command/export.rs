@@ -2,13 +2,17 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 use super::error::CliError;
 use super::read::ConsistencyFlags;
-use super::stderr::progress_bar;
+use super::stderr::{print_stderr, progress_bar};
 use crate::api::bulk::{Line, Manifest};
 use crate::api::key::to_key64;
 use crate::client::Client;
@@ -23,15 +27,16 @@ Examples:
   steadfast export -f all.ndjson               all keys of all databases
   steadfast export cart/ -f carts.ndjson       keys with the prefix cart/
   steadfast export -f all.ndjson --resume      resume an interrupted export
+  steadfast export -f all.ndjson.gz            compressed
   steadfast export > all.ndjson
   steadfast export --data ./n1 --data ./n2 -f all.ndjson     from stopped nodes
   steadfast export -f all.ndjson --consistency stale         works without a quorum
 
-Each page of 1000 keys is read separately, so an export is not a point-in-time snapshot. A complete
-file ends with the line {\"end\": ..}.
+Each page of 1000 keys is read separately, so an export is not a point-in-time snapshot, and it has
+no users or settings: for that, see `steadfast backup`. A complete file ends with the line {\"end\": ..}.
 
-With --data, reads the directories of a cluster's stopped nodes without modifying them, to recover
-from permanent quorum loss. For each shard it exports the most up-to-date replica, up to the last
+With --data, reads the directories of a cluster's stopped nodes without modifying them.
+For each shard it exports the most up-to-date replica, up to the last
 entry that replica knew was committed, and reports its age. Exits with 10 if the directories lack
 any shard.";
 
@@ -89,7 +94,10 @@ impl ExportCliArgs {
     /// Calls `write` on the output. An incomplete file is removed again.
     pub fn write_output(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), CliError> {
         let written = match &self.file {
-            Some(path) => write(&mut create_output_file(path)?),
+            Some(path) => {
+                let mut file = create_output_file(path)?;
+                write(&mut file).and_then(|()| file.flush())
+            }
             None => write(&mut JsonLinesWriter::stdout()),
         };
         match written {
@@ -104,21 +112,30 @@ impl ExportCliArgs {
         let consistency = self.reading.to_consistency(None)?;
         let prefix = self.prefix.into_vec();
         let begun = match &self.file {
+            Some(path) if self.resume && is_gzip(path) => {
+                return Err(CliError::usage("a compressed export cannot be resumed", "leave out --resume, or .gz"));
+            }
             Some(path) if self.resume && path.exists() => Some(reopen_for_resume(path, db, &prefix)?),
             Some(path) => check_file_absent(path).map(|()| None)?,
             None => None,
         };
         let (out, cursor, keys) = match begun {
-            Some((_, ExportResumePoint::Complete(keys))) => return Ok(export_summary(keys, self.file, None)),
+            Some((_, ExportResumePoint::Complete(keys))) => {
+                let what = format!("that file is an earlier export of {keys} keys, and complete: nothing was exported");
+                return Err(CliError::usage(what, "choose another file, or remove this one"));
+            }
             Some((file, ExportResumePoint::At { cursor, keys, .. })) => (Some(file), Some(cursor), keys),
             None => (None, None, 0),
         };
         let mut export = client.export_as(&prefix, cursor.as_deref(), consistency).await?;
         let age_ms = export.staleness_ms();
+        if export.is_partial() {
+            print_stderr("warning: this user may not read all keys, so the export may lack some");
+        }
         let mut sink = match (out, &self.file) {
             (Some(file), _) => ExportSink { skip_lines: 1, keys, has_cursor: true, ..ExportSink::new(Box::new(file)) },
             // Created late, so an export that never started leaves no file.
-            (None, Some(path)) => ExportSink::new(Box::new(create_output_file(path)?)),
+            (None, Some(path)) => ExportSink::new(create_output_file(path)?),
             (None, None) => ExportSink::new(Box::new(JsonLinesWriter::stdout())),
         };
         let bar = progress_bar(KEY_PROGRESS_TEMPLATE, quiet);
@@ -141,7 +158,11 @@ impl ExportCliArgs {
             (None, None) => broken.unwrap_or_else(|| "it ended without its end marker".to_owned()),
             (Some(error), _) => format!("its lines cannot be written: {error}"),
         };
-        Err(clean_up_interrupted_export(&why, self.file.as_deref(), sink.has_cursor))
+        Err(clean_up_interrupted_export(
+            &why,
+            self.file.as_deref(),
+            sink.has_cursor && !self.file.as_deref().is_some_and(is_gzip),
+        ))
     }
 }
 
@@ -247,8 +268,32 @@ fn check_file_absent(path: &Path) -> Result<(), CliError> {
     }
 }
 
-fn create_output_file(path: &Path) -> Result<File, CliError> {
-    File::create_new(path).map_err(|error| unusable_output_file_error(path, &error))
+fn create_output_file(path: &Path) -> Result<Box<dyn Write>, CliError> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+    let file = file.map_err(|error| unusable_output_file_error(path, &error))?;
+    Ok(if is_gzip(path) {
+        Box::new(GzipFile(BufWriter::new(GzEncoder::new(file, Compression::fast()))))
+    } else {
+        Box::new(file)
+    })
+}
+
+fn is_gzip(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "gz")
+}
+
+/// Flushing ends it, so that no error is left for its drop to swallow.
+struct GzipFile(BufWriter<GzEncoder<File>>);
+
+impl Write for GzipFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()?;
+        self.0.get_mut().try_finish()
+    }
 }
 
 fn unusable_output_file_error(path: &Path, error: &io::Error) -> CliError {

@@ -1,5 +1,6 @@
 //! The options that every command takes.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -101,6 +102,16 @@ impl GlobalCliOptions {
             client = client.showing_curl(self.token_file.clone(), print_stderr);
         }
         Ok(client)
+    }
+
+    /// Returns the variables with which another `steadfast` connects as this one does.
+    pub(super) fn connection_variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
+        let files = [(TOKEN_FILE_ENV, &self.token_file), (CA_ENV, &self.ca), (CERT_ENV, &self.cert)];
+        let files =
+            files.into_iter().filter_map(|(name, path)| Some((name, std::path::absolute(path.as_ref()?).ok()?.into())));
+        files.chain(
+            (self.endpoints != ENDPOINTS_DEFAULT).then(|| ("STEADFAST_ENDPOINTS", self.endpoints.join(",").into())),
+        )
     }
 
     fn build_base_client(&self) -> Result<Client, CliError> {

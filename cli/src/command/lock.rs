@@ -3,10 +3,13 @@
 use std::ffi::OsString;
 use std::io::Write;
 use std::time::Duration;
+use tokio::time::Instant;
 
-use super::args::{parse_ttl, parse_wait_duration};
+use super::args::{parse_session_ttl, parse_wait_duration};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
+use super::stderr::progress_bar;
+use super::supervise::open_session;
 use super::supervise::{StopSignals, close_session_after, exit_code_for_signal, run_in_session};
 use crate::api::session::SHARED_PERMITS;
 use crate::client::Client;
@@ -15,6 +18,8 @@ use crate::client::session::Session;
 use crate::output::CliCommandResult;
 use crate::output::sessions::SessionOutput;
 use crate::output::style::TerminalStyle;
+
+const WAITING_TEMPLATE: &str = "  waiting for the lock  {elapsed}";
 
 pub(super) const LOCK_HELP: &str = "\
 Runs a command while it holds a lock. Without a command, shows who holds the lock and who waits.
@@ -26,9 +31,10 @@ Examples:
   steadfast lock backup
 
 The command gets STEADFAST_FENCE=NAME=TOKEN. With that set, writes by `steadfast` are refused once
-the lock is lost. Signals are passed on, and the exit code is the command's. If the session cannot be
-kept alive, the command gets SIGTERM, and SIGKILL before the session can have ended; the exit code is
-then 7.";
+the lock is lost. Signals are passed on, and the exit code is the command's. If the lock is lost, or the
+session cannot be kept alive, the command gets SIGTERM, and SIGKILL before the session can have ended;
+the exit code is then 7. If only this process is stopped, as by SIGSTOP, the command runs on beside its
+successor, and only fences keep it from writing.";
 
 pub(super) const ELECT_HELP: &str = "\
 Campaigns with a value, and runs a command once it is the leader. Without a value, prints the leader
@@ -74,7 +80,7 @@ pub struct ElectCliArgs {
 #[derive(Clone, Debug, clap::Args)]
 struct GuardedCommand {
     /// How long the lock outlasts this process, if that dies or is cut off
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_session_ttl)]
     ttl: Duration,
 
     /// Give up after this long [default: never]
@@ -96,7 +102,9 @@ impl LockCliArgs {
             return Ok(CliCommandResult::Sessions(SessionOutput::Lock(client.inspect_lock(&self.name).await?)));
         }
         let permits = self.permits.unwrap_or(if self.shared { SHARED_PERMITS } else { 1 });
-        self.guarded.run(client, &self.name, LockOptions { permits, ..LockOptions::default() }, globals).await
+        self.guarded
+            .run(client, &self.name, LockOptions { permits, value: describe_this_process(), wait: None }, globals)
+            .await
     }
 }
 
@@ -121,20 +129,34 @@ impl GuardedCommand {
         globals: &GlobalCliOptions,
     ) -> Result<CliCommandResult, CliError> {
         let options = LockOptions { wait: self.wait.or(self.no_wait.then_some(Duration::ZERO)), ..options };
-        let session = client.open_session(self.ttl).await?;
-        let code = self.acquire_and_run(&session, name, &options).await;
+        let session = open_session(client, self.ttl, options.wait.map(|wait| Instant::now() + wait)).await?;
+        let code = self.acquire_and_run(&session, name, &options, globals).await;
         close_session_after(code, session, globals).await
     }
 
-    async fn acquire_and_run(&self, session: &Session, name: &str, options: &LockOptions) -> Result<u8, CliError> {
-        let mut signals = StopSignals::listen();
+    async fn acquire_and_run(
+        &self,
+        session: &Session,
+        name: &str,
+        options: &LockOptions,
+        globals: &GlobalCliOptions,
+    ) -> Result<u8, CliError> {
+        let (mut signals, waiting) = (StopSignals::listen(), progress_bar(WAITING_TEMPLATE, globals.quiet));
+        waiting.enable_steady_tick(Duration::from_secs(1));
         let lock = tokio::select! {
             biased;
             signal = signals.next() => return Ok(exit_code_for_signal(signal.as_raw())),
-            lock = session.lock(name, options) => lock?.ok_or_else(|| CliError::LockBusy { name: name.to_owned() })?,
+            lock = session.lock(name, options) => lock,
         };
-        run_in_session(&self.command, (session, Some(lock.fence())), signals).await
+        waiting.finish_and_clear();
+        let lock = lock?.ok_or_else(|| CliError::LockBusy { name: name.to_owned() })?;
+        run_in_session(&self.command, (session, Some(&lock)), signals, globals).await
     }
+}
+
+fn describe_this_process() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{} pid {}", host.trim(), std::process::id())
 }
 
 async fn follow_election(

@@ -26,7 +26,7 @@ mod read;
 mod register;
 mod session;
 mod shard;
-mod stderr;
+pub mod stderr;
 mod supervise;
 mod text;
 pub mod tool;
@@ -131,16 +131,16 @@ pub enum CliCommand {
 
 impl CliCommand {
     pub fn run(self, globals: &GlobalCliOptions) -> ExitCode {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("this machine can make an event queue and a timer");
-        let output = runtime.block_on(self.execute(globals));
-        // Do not wait for the DNS lookup of a node that was not needed.
-        runtime.shutdown_background();
-        report_result(output, globals)
+        run_and_report(self.execute(globals), globals)
     }
 
     async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let client = globals.build_client()?;
+        let is_bulk = matches!(&self, Self::Import(_)) || matches!(&self, Self::Del(del) if del.is_by_prefix());
+        if is_bulk && (globals.session.is_some() || globals.idempotency_key.is_some()) {
+            let what = "an import or a deletion by prefix takes neither --session nor --idempotency-key";
+            return Err(CliError::usage(what, "leave it out"));
+        }
         match self {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,
             Self::Node(command) => command.run(&client, globals.quiet).await,
@@ -175,6 +175,18 @@ impl CliCommand {
             }
         }
     }
+}
+
+pub fn run_and_report(
+    command: impl Future<Output = Result<CliCommandResult, CliError>>,
+    globals: &GlobalCliOptions,
+) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("this machine can make an event queue and a timer");
+    let output = runtime.block_on(command);
+    // Do not wait for the DNS lookup of a node that was not needed.
+    runtime.shutdown_background();
+    report_result(output, globals)
 }
 
 pub fn report_result(result: Result<CliCommandResult, CliError>, globals: &GlobalCliOptions) -> ExitCode {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::args::{parse_key, parse_ttl};
+use super::args::{parse_key, parse_session_ttl};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
+use super::supervise::open_session;
 use super::supervise::{StopSignals, close_session_after, run_in_session};
 use super::write::read_argument_bytes;
 use crate::api::VALUE_BYTES_MAX;
@@ -23,6 +24,7 @@ Examples:
   steadfast register services/web/a 10.0.0.7:8080 -- ./server
   steadfast register services/web/a 10.0.0.7:8080 --ttl 5s
 
+Give each instance a key of its own: a second one takes the key over, and deletes it when it ends.
 Others find it with `steadfast list` and `steadfast watch`. A command is run as by `steadfast lock`.
 If the session ends, the exit code is 7: let a supervisor start it again.";
 
@@ -35,7 +37,7 @@ pub struct RegisterCliArgs {
     value: OsString,
 
     /// How long the key outlasts this process, if that dies or is cut off
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_session_ttl)]
     ttl: Duration,
 
     /// The command and its arguments
@@ -46,17 +48,23 @@ pub struct RegisterCliArgs {
 impl RegisterCliArgs {
     pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let (key, value) = (parse_key(self.key)?, read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?);
-        let session = client.open_session(self.ttl).await?;
-        let code = register(&session, &key, value, &self.command).await;
+        let session = open_session(client, self.ttl, None).await?;
+        let code = register(&session, &key, value, &self.command, globals).await;
         close_session_after(code, session, globals).await
     }
 }
 
-async fn register(session: &Session, key: &[u8], value: Bytes, command: &[OsString]) -> Result<u8, CliError> {
+async fn register(
+    session: &Session,
+    key: &[u8],
+    value: Bytes,
+    command: &[OsString],
+    globals: &GlobalCliOptions,
+) -> Result<u8, CliError> {
     let mut signals = StopSignals::listen();
     session.ephemeral_client().put(key, value, None, &Condition::Always).await?;
     if !command.is_empty() {
-        return run_in_session(command, (session, None), signals).await;
+        return run_in_session(command, (session, None), signals, globals).await;
     }
     tokio::select! {
         biased;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::args::parse_ttl;
+use super::args::parse_session_ttl;
 use super::error::CliError;
 use crate::client::Client;
 use crate::output::CliCommandResult;
@@ -52,7 +52,7 @@ pub enum SessionSubcommand {
     #[command(long_about = OPEN_HELP)]
     Open {
         /// How long it lasts after each keep-alive
-        #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_ttl)]
+        #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_session_ttl)]
         ttl: Duration,
     },
     /// Start a session's TTL again

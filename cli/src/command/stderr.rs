@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::output::escape;
 
 /// Prints a line, escaped on a terminal because `text` may contain keys or server messages.
-pub(super) fn print_stderr(text: &str) {
+pub fn print_stderr(text: &str) {
     let mut stderr = std::io::stderr();
     let text = if stderr.is_terminal() {
         escape::escape_controls_keep_newlines(text.as_bytes()).into()
@@ -19,7 +19,7 @@ pub(super) fn print_stderr(text: &str) {
 }
 
 /// Returns a bar that is drawn only on a terminal.
-pub(super) fn progress_bar(template: &str, quiet: bool) -> ProgressBar {
+pub fn progress_bar(template: &str, quiet: bool) -> ProgressBar {
     if quiet {
         return ProgressBar::hidden();
     }

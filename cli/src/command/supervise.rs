@@ -4,19 +4,25 @@ use std::ffi::OsString;
 use std::future::poll_fn;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::pin::pin;
+use std::process::Stdio;
 use std::process::{Child, Command};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 use tokio::signal::unix::{self, SignalKind};
+use tokio::time::Instant;
 use tokio::time::{sleep, timeout};
 
 use super::error::CliError;
 use super::globals::{FENCE_ENV, GlobalCliOptions};
 use super::stderr::print_stderr;
 use crate::api::session::Fence;
+use crate::client::lock::Lock;
 use crate::client::session::Session;
+use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 
 /// The child is asked to stop when 1/N of the TTL is left.
@@ -25,12 +31,15 @@ const TERMINATE_DIVISOR: u32 = 4;
 const KILL_DIVISOR: u32 = 20;
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Kills its process group when its input closes.
+const WATCHDOG_SCRIPT: &str = "trap '' INT TERM HUP QUIT USR1 USR2 ALRM; read line; kill -KILL 0";
+
 /// The signals that would end this process, and that it passes on instead.
 pub(super) struct StopSignals(Vec<(Signal, unix::Signal)>);
 
 impl StopSignals {
     pub(super) fn listen() -> Self {
-        let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+        let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];
         Self(signals.map(|signal| (signal, listen_for(signal))).into())
     }
 
@@ -52,6 +61,19 @@ pub(super) fn exit_code_for_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
+/// Waits out failovers and outages until `end`, but not a cluster of which no node can be reached.
+pub(super) async fn open_session(client: &Client, ttl: Duration, end: Option<Instant>) -> Result<Session, CliError> {
+    loop {
+        match client.open_session(ttl).await {
+            Err(error) if !error.is_transient() => return Err(error.into()),
+            Err(error @ ClientError::Unreachable { .. }) => return Err(CliError::NoSession(error)),
+            Err(error) if end.is_some_and(|end| end <= Instant::now()) => return Err(CliError::NoSession(error)),
+            Err(_) => sleep(RECOVERY_POLL_INTERVAL).await,
+            Ok(session) => return Ok(session),
+        }
+    }
+}
+
 /// Closes the session of a command that has ended so, because others need not wait for its TTL.
 pub(super) async fn close_session_after(
     code: Result<u8, CliError>,
@@ -70,8 +92,9 @@ pub(super) async fn close_session_after(
 /// Returns the command's exit code.
 pub(super) async fn run_in_session(
     words: &[OsString],
-    (session, fence): (&Session, Option<&Fence>),
+    (session, lock): (&Session, Option<&Lock>),
     mut signals: StopSignals,
+    globals: &GlobalCliOptions,
 ) -> Result<u8, CliError> {
     let ttl = session.ttl();
     // After an outage, the grant can come before the next keep-alive.
@@ -81,16 +104,24 @@ pub(super) async fn run_in_session(
         }
     };
     timeout(ttl, recovered).await.or(Err(CliError::SessionLost))?;
-    let mut child = SupervisedChild::spawn(words, fence).map_err(|error| {
+    let mut child = SupervisedChild::spawn(words, lock.map(Lock::fence), globals).map_err(|error| {
         CliError::usage(format!("{} cannot be run: {error}", words[0].display()), "check the command after --")
     })?;
+    // In a terminal's foreground group, it is suspended together with this process anyway.
+    if child.has_own_group {
+        signals.0.push((Signal::TSTP, listen_for(Signal::TSTP)));
+    }
+    let mut lost = pin!(wait_until_lost(lock));
     loop {
         tokio::select! {
             biased;
             () = child.wait_until_ended() => return Ok(child.reap()),
             () = session.in_doubt(ttl / TERMINATE_DIVISOR) => break,
+            () = &mut lost => break,
+            signal = signals.next() => if signal == Signal::TSTP {
+                child.suspend_with_this_process(|| ttl / TERMINATE_DIVISOR < session.time_left());
             // The terminal sends these to the child itself.
-            signal = signals.next() => if child.has_own_group || ![Signal::INT, Signal::QUIT].contains(&signal) {
+            } else if child.has_own_group || ![Signal::INT, Signal::QUIT].contains(&signal) {
                 child.signal(signal);
             },
         }
@@ -103,23 +134,51 @@ pub(super) async fn run_in_session(
     Err(CliError::SessionLost)
 }
 
+async fn wait_until_lost(lock: Option<&Lock>) {
+    match OptionFuture::from(lock.map(Lock::lost)).await {
+        Some(Ok(())) => return,
+        Some(Err(error)) => tracing::debug!(%error, "a release by someone else would not be noticed"),
+        None => {}
+    }
+    std::future::pending().await
+}
+
 struct SupervisedChild {
     child: Child,
+    /// Kills the child's process group if this process is killed.
+    watchdog: Option<Child>,
     /// Signals then reach its own children too. With a terminal it must stay in the foreground group, to read from it.
     has_own_group: bool,
     child_ended: unix::Signal,
 }
 
 impl SupervisedChild {
-    fn spawn(words: &[OsString], fence: Option<&Fence>) -> io::Result<Self> {
+    fn spawn(words: &[OsString], fence: Option<&Fence>, globals: &GlobalCliOptions) -> io::Result<Self> {
         let (has_own_group, child_ended) = (!io::stdin().is_terminal(), listen_for(Signal::CHILD));
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).envs(fence.map(|fence| (FENCE_ENV, fence.to_string())));
+        command
+            .args(&words[1..])
+            .envs(fence.map(|fence| (FENCE_ENV, fence.to_string())))
+            .envs(globals.connection_variables());
         if has_own_group {
             command.process_group(0);
         }
         kill_when_parent_dies(&mut command);
-        Ok(Self { child: command.spawn()?, has_own_group, child_ended })
+        let child = command.spawn()?;
+        let mut watchdog = Command::new("/bin/sh");
+        watchdog.args(["-c", WATCHDOG_SCRIPT]).process_group(child.id().cast_signed());
+        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        // An image may have no shell.
+        let watchdog = has_own_group.then(|| watchdog.spawn().ok()).flatten();
+        Ok(Self { child, watchdog, has_own_group, child_ended })
+    }
+
+    fn suspend_with_this_process(&self, may_resume: impl FnOnce() -> bool) {
+        self.signal(Signal::STOP);
+        process::kill_process(process::getpid(), Signal::STOP).expect("a process may signal itself");
+        if may_resume() {
+            self.signal(Signal::CONT);
+        }
     }
 
     fn signal(&self, signal: Signal) {
@@ -138,6 +197,9 @@ impl SupervisedChild {
     }
 
     fn reap(&mut self) -> u8 {
+        if let Some(mut watchdog) = self.watchdog.take() {
+            watchdog.kill().and_then(|()| watchdog.wait()).expect("it is a child of this process");
+        }
         let status = self.child.wait().expect("it is a child of this process");
         status.signal().map(exit_code_for_signal).or_else(|| status.code()?.try_into().ok()).unwrap_or(u8::MAX)
     }

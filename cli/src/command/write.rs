@@ -160,6 +160,10 @@ pub struct DelCliArgs {
 }
 
 impl DelCliArgs {
+    pub(super) fn is_by_prefix(&self) -> bool {
+        self.prefix
+    }
+
     pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         if self.prefix {
             return delete_prefix(client, &self.keys).await;

@@ -33,6 +33,9 @@ pub(super) fn write_cluster_status(
         let [what, next] = [&warning.what, &warning.next].map(|it| escape::escape_line(it.as_bytes()));
         writeln!(out, "\n {} {what}\n     fix: {next}", style.colorize("33", "warning:"))?;
     }
+    if let Some(hint) = hint_for(report) {
+        writeln!(out, "\n hint: {hint}")?;
+    }
     if !report.notices.is_empty() {
         write!(out, "\n{}", format_notices(&report.notices, style))?;
     }
@@ -43,6 +46,18 @@ pub(super) fn write_cluster_status(
         writeln!(out, "\n{}", shard_table(&report.shards, style))?;
     }
     Ok(())
+}
+
+fn hint_for(report: &ClusterReport) -> Option<&'static str> {
+    let (lacks_quorum, has_three) = (
+        report.shards.iter().any(|shard| !shard.voters.is_empty() && shard.voters_up.len() <= shard.voters.len() / 2),
+        report.shards.iter().any(|shard| shard.id != 0 && shard.voters.len() == 3),
+    );
+    if lacks_quorum {
+        return Some("start the nodes that are down; if their data is lost for good: steadfast cluster recover --help");
+    }
+    let could_have_five = 5 <= report.nodes.iter().filter(|node| node.well).count() && report.notices.is_empty();
+    (has_three && could_have_five).then_some("to survive the loss of two nodes: steadfast cluster replicas 5")
 }
 
 /// Returns the notices, each with its suggested command beside it, or below if that is too wide.

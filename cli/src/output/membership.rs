@@ -116,7 +116,7 @@ fn next_step_hint(operation: &Operation) -> Option<String> {
         (State::Done, Kind::Drain) => Some(format!("`steadfast node undrain {node}` cancels the drain")),
         (State::Done, Kind::Pause) => Some("`steadfast placement resume` lets replicas move again".into()),
         (State::Failed, _) => Some("the cluster is unchanged".into()),
-        (State::Done, Kind::Add | Kind::Undrain | Kind::Resume) => None,
+        (State::Done, Kind::Add | Kind::Undrain | Kind::Resume | Kind::Replicas) => None,
     }
 }
 
@@ -140,6 +140,7 @@ pub(crate) fn confirmation_prompt(change: &Change) -> String {
         Change::Undrain { node } => format!("Return n{node} to service?"),
         Change::Pause => "Pause placement?".to_owned(),
         Change::Resume => "Resume placement?".to_owned(),
+        Change::Replicas { count } => format!("Keep {count} replicas of each shard?"),
     }
 }
 
@@ -162,6 +163,8 @@ pub(crate) fn describe_operation_state(operation: &Operation) -> String {
         Kind::Undrain => format!("{node} may lead and get replicas again"),
         Kind::Pause => "placement is paused: no more replicas move".to_owned(),
         Kind::Resume => "placement is resumed".to_owned(),
+        Kind::Replicas if done => format!("each shard has {} replicas", operation.replicas.unwrap_or_default()),
+        Kind::Replicas => format!("each shard is getting {} replicas", operation.replicas.unwrap_or_default()),
     }
 }
 
@@ -176,6 +179,7 @@ fn operation_title(operation: &Operation) -> String {
         Kind::Undrain => format!("undrain{node}"),
         Kind::Pause => "pause".to_owned(),
         Kind::Resume => "resume".to_owned(),
+        Kind::Replicas => format!("{} replicas", operation.replicas.unwrap_or_default()),
     }
 }
 
@@ -234,6 +238,7 @@ fn describe_moveless_change(change: &Change) -> &'static str {
         | Change::Replace { .. }
         | Change::Remove { .. }
         | Change::Undrain { .. }
+        | Change::Replicas { .. }
         | Change::Resume => "no replica moves",
     }
 }

@@ -15,10 +15,12 @@ pub use self::report::{ClusterReport, ClusterWaitGoal};
 use self::style::{OutputFormat, TerminalStyle};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
 use crate::api::duration::{duration_to_ms, format_ms};
+use crate::api::membership::FinishedUpgrade;
 use crate::api::namespace::NamespacesView;
 use crate::client::kv::{Deleted, Read, Stored};
 use crate::exit::Exit;
 
+pub mod backup;
 pub(crate) mod cache;
 mod cluster;
 pub(crate) mod data;
@@ -43,6 +45,8 @@ pub enum CliCommandResult {
     Deleted { key: Vec<u8>, deleted: Deleted },
     Keys(KeyCommandOutput),
     OfflineExport(OfflineExportSummary),
+    Backup(backup::BackupOutput),
+    UpgradeFinished(FinishedUpgrade),
     Membership(MembershipCliOutput),
     Access(users::AclCliOutput),
     Sessions(sessions::SessionOutput),
@@ -159,6 +163,8 @@ impl CliCommandResult {
             Self::Access(access) => writeln!(out, "{}", access.to_table(style)),
             Self::Sessions(sessions) => writeln!(out, "{}", sessions.to_table(style)),
             Self::OfflineExport(stopped) => stopped.write_table(style, out),
+            Self::Backup(backup) => writeln!(out, "{}", backup.to_table(style)),
+            Self::UpgradeFinished(FinishedUpgrade { release }) => writeln!(out, "the cluster runs release {release}"),
             Self::Membership(membership) => membership.write_table(style, out),
             Self::Bootstrapped { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
             Self::Eviction(eviction) => writeln!(out, "{}", eviction.policy),
@@ -199,6 +205,8 @@ impl CliCommandResult {
             Self::Sessions(sessions) => sessions.to_raw().into_bytes(),
             Self::Streamed | Self::CommandEnded { .. } => Vec::new(),
             Self::OfflineExport(stopped) => stopped.to_raw(),
+            Self::Backup(backup) => backup.to_raw().into_bytes(),
+            Self::UpgradeFinished(upgrade) => upgrade.release.clone().into_bytes(),
             Self::Membership(membership) => membership.to_raw(),
             Self::Bootstrapped { answer, .. } => answer.cluster.clone().into_bytes(),
             Self::Eviction(eviction) => eviction.policy.clone().into_bytes(),
@@ -247,6 +255,8 @@ impl CliCommandResult {
             Self::Sessions(sessions) => sessions.to_json(),
             Self::Streamed | Self::CommandEnded { .. } => json!(null),
             Self::OfflineExport(stopped) => json!(stopped),
+            Self::Backup(stopped) => json!(stopped),
+            Self::UpgradeFinished(stopped) => json!(stopped),
             Self::Membership(membership) => membership.to_json(),
             Self::Bootstrapped { answer, .. } => json!(answer),
             Self::Eviction(eviction) => json!(eviction),

@@ -70,6 +70,12 @@ impl OfflineExportSummary {
             let style = TerminalStyle { is_terminal: false, colour: false, unicode: false, width: None };
             said.push(format!("exported {} keys\n\n{}\n", self.keys, self.to_table(style)));
         }
+        said.push(self.describe_reach());
+        Some(said.join("\n"))
+    }
+
+    pub(super) fn describe_reach(&self) -> String {
+        let mut said = Vec::new();
         let shards = self.shards.iter();
         let damaged = shards.clone().flat_map(|shard| &shard.damaged);
         said.extend(damaged.map(|what| format!("warning: {what}; older data was used instead")));
@@ -90,7 +96,7 @@ impl OfflineExportSummary {
         if !without.is_empty() {
             said.push(format!(
                 "all of it was committed; left out: {}, not known to be committed, which may hold \
-                 acknowledged writes: --uncommitted exports them too",
+                 acknowledged writes: --uncommitted includes them",
                 entries(&without)
             ));
         } else if !with.is_empty() {
@@ -102,7 +108,7 @@ impl OfflineExportSummary {
             said.push("all of it was committed, and the logs have no later entries".to_owned());
         }
         said.push("nodes whose directories were not given may have later writes".to_owned());
-        Some(said.join("\n"))
+        said.join("\n")
     }
 
     pub(super) fn to_raw(&self) -> Vec<u8> {
@@ -110,7 +116,7 @@ impl OfflineExportSummary {
         count.unwrap_or_default().into_bytes()
     }
 
-    fn to_table(&self, style: TerminalStyle) -> String {
+    pub(super) fn to_table(&self, style: TerminalStyle) -> String {
         let row = |shard: &OfflineShardSummary| {
             vec![
                 format!("s{}", shard.shard),

@@ -34,12 +34,13 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, T
 use rustix::time::{ClockId, clock_gettime};
 use sha1::{Digest, Sha1};
 use steadfast_codec::limits;
-use steadfast_state::commands::script::{NO_SCRIPT, ScriptInvocation, ScriptScratchKeyspace};
+use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::context::SeededRng;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
 use steadfast_state::limit::NEEDS_FULL_RUN;
+use steadfast_state::limit::NO_SCRIPT;
 
 mod bits;
 mod json;

@@ -10,4 +10,5 @@
 pub(crate) mod bootstrap;
 pub mod membership;
 pub mod placement;
+pub(crate) mod scrub;
 pub mod status;

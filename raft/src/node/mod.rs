@@ -33,6 +33,9 @@ pub mod replicas;
 
 pub(crate) const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Follows the version that a node announces, if it holds the upgrade to that.
+pub(crate) const HELD_UPGRADE_SUFFIX: &str = "+held";
+
 /// A node's configuration. Membership is not part of it: that is replicated state.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -74,6 +77,10 @@ pub struct NodeTuning {
     pub request_limits: RequestLimits,
     /// How long the reply to a write with an idempotency key is kept.
     pub idempotency_ttl: Duration,
+    /// How often each replica is checked.
+    pub scrub_interval: Duration,
+    /// Whether an upgrade waits for the operator to finish it.
+    pub holds_upgrade: bool,
     /// Reads or writes in one round from which the node batches more. Simulations, with few clients, lower it.
     pub busy_requests_min: usize,
 }
@@ -123,6 +130,8 @@ impl Default for NodeTuning {
             busy_requests_min: steadfast_codec::limits::BUSY_REQUESTS_MIN,
             request_limits: RequestLimits::DEFAULT,
             idempotency_ttl: steadfast_codec::limits::IDEMPOTENCY_TTL_DEFAULT,
+            scrub_interval: Duration::from_secs(60 * 60),
+            holds_upgrade: false,
         }
     }
 }

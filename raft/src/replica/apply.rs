@@ -85,6 +85,7 @@ impl StateMachineAdapter {
             }
             *steps += entry_steps;
             let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
+            self.replica.hashes.keep_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
             if let Some(responder) = responder {
@@ -110,6 +111,7 @@ impl StateMachineAdapter {
         let apply = move || {
             let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
+            replica.hashes.keep_if_asked(&committed, &content);
             replica.record_outcomes(&committed, &replies);
             replica.wake_watchers_and_update_usage(&committed, &content, changes);
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))

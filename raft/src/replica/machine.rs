@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 
 use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
 use super::counts;
+use super::hashes::StateHashes;
 use super::history::{ShardEventHistory, WatchEventCursor};
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
@@ -58,6 +59,7 @@ pub(crate) struct SharedReplicaState {
     /// Notified while a key has a deadline. Following `applied` instead would wake a task for every entry.
     pub(super) has_deadline: Notify,
     halted: OnceLock<String>,
+    pub(super) hashes: StateHashes,
     /// The thread that frees discarded states.
     thread: DiskIoThreadMode,
     /// Waiters for key changes.
@@ -109,6 +111,7 @@ impl SharedReplicaState {
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             halted: OnceLock::new(),
+            hashes: StateHashes::default(),
             thread,
             waits: KeyWaitQueues::default(),
             apply_seconds: counts::new_latency_histogram(),

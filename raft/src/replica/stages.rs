@@ -11,6 +11,7 @@ use rand::RngExt as _;
 use steadfast_codec::layout;
 use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, Revision};
 use steadfast_state::commands::cross_shard::stage::ShardStage;
+use steadfast_state::machine::ShardStateMachine;
 use tokio::time::{Instant, timeout};
 
 use super::Shard;
@@ -44,7 +45,11 @@ layout!(struct StageTerms { coordinator, release, hold_time: steadfast_codec::MI
 layout!(struct StageTicket { token, position, revision, time });
 
 #[derive(Debug, Default)]
-pub(super) struct OpenStages(Mutex<BTreeMap<u64, HeldStage>>);
+pub(super) struct OpenStages {
+    held: Mutex<BTreeMap<u64, HeldStage>>,
+    /// The states that backups are about to fetch, and since when.
+    kept: Mutex<BTreeMap<u64, (ShardStateMachine, Instant)>>,
+}
 
 #[derive(Debug)]
 struct HeldStage {
@@ -100,14 +105,32 @@ impl Shard {
         Some(hold).filter(Hold::is_intact)
     }
 
+    /// Like [`Self::close_stage`], and keeps the state that was held for [`Self::take_kept_state`].
+    pub(crate) fn keep_state_and_close_stage(&self, token: u64) -> Option<Hold> {
+        let (hold, content) = (self.close_stage(token)?, self.read_applied_state());
+        (content.position == Some(hold.position) && content.state.prepared_part().is_none()).then(|| {
+            lock(&self.inner.stages.kept).insert(token, (content.state.clone(), Instant::now()));
+            hold
+        })
+    }
+
+    pub(crate) fn take_kept_state(&self, token: u64) -> Option<ShardStateMachine> {
+        lock(&self.inner.stages.kept).remove(&token).map(|(state, _)| state)
+    }
+
     /// Drops the stages whose coordinators are gone: shard 0 has reached `term`.
     pub(crate) fn close_abandoned_stages(&self, term: LeaderTerm) {
         let is_abandoned = |it: &HeldStage| it.coordinator < term || IDLE_TIME_MAX < it.used_at.elapsed();
         let tokens: Vec<_> = self.lock_stages().iter().filter(|(_, it)| is_abandoned(it)).map(|it| *it.0).collect();
         tokens.into_iter().for_each(|token| drop(self.close_stage(token)));
+        lock(&self.inner.stages.kept).retain(|_, (_, kept_at)| kept_at.elapsed() <= IDLE_TIME_MAX);
     }
 
     fn lock_stages(&self) -> MutexGuard<'_, BTreeMap<u64, HeldStage>> {
-        self.inner.stages.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner.stages.held)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

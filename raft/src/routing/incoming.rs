@@ -13,6 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
+use super::cross_shard::cut::CutRequest;
 use super::cross_shard::participant::ParticipantRequest;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, request_tag};
@@ -39,6 +40,7 @@ pub(super) enum ForwardedRequest {
     Outcome(OutcomeQuery),
     Leader(LeaderQuery),
     Participant(ParticipantRequest),
+    Cut,
 }
 
 impl ForwardedRequest {
@@ -70,6 +72,7 @@ impl ForwardedRequest {
             request_tag::OUTCOME => Self::Outcome(input.read()?),
             request_tag::LEADER => Self::Leader(LeaderQuery(input.read()?)),
             request_tag::PARTICIPANT => Self::Participant(input.read()?),
+            request_tag::CUT => Self::Cut,
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
                 let (shard, is_stale) = (input.read()?, tag == request_tag::REQUEST_STALE_SCAN);
@@ -92,7 +95,7 @@ impl ForwardedRequest {
             | Self::Leader(LeaderQuery(shard))
             | Self::Participant(ParticipantRequest { shard, .. })
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
-            Self::MapVersion => Some(ShardId::META),
+            Self::MapVersion | Self::Cut => Some(ShardId::META),
         }
     }
 }
@@ -129,6 +132,7 @@ impl RequestRouter {
             }
             ForwardedRequest::Change(_)
             | ForwardedRequest::MapVersion
+            | ForwardedRequest::Cut
             | ForwardedRequest::Outcome(_)
             | ForwardedRequest::Leader(_)
             | ForwardedRequest::Participant(_) => OffloadTarget::InOrderOn(0),
@@ -153,6 +157,7 @@ impl RequestRouter {
             ForwardedRequest::Leader(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Participant(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
+            ForwardedRequest::Cut => Box::pin(self.serve_and_encode(group, &CutRequest, deadline)).await,
         }
     }
 

@@ -1,7 +1,7 @@
 //! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
+use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
@@ -67,6 +67,12 @@ impl Node {
         Err(MembershipChangeError::Unavailable(
             "the cluster map keeps changing; nothing was started; try again in a moment".into(),
         ))
+    }
+
+    /// Ends a held upgrade, after which no node can go back. Returns the release in effect.
+    pub async fn finish_upgrade(&self, deadline: Instant) -> Result<ReleaseVersion, MembershipChangeError> {
+        self.cluster_id().ok_or(MembershipChangeError::NoCluster)?;
+        self.inner.membership.finish_upgrade(deadline).await
     }
 
     /// Returns the recent operations, oldest first, as far as this node knows.

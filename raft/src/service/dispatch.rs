@@ -110,6 +110,9 @@ impl NodeInner {
             PeerRequestKind::Script => Box::pin(ready(self.scripts.handle_peer_request(body))),
             PeerRequestKind::Cursor => Box::pin(ready(handle_cursor_lookup(&self.replicas.cursors, body))),
             PeerRequestKind::View => Box::pin(async move { self.views.handle_view_request(group, body).await }),
+            PeerRequestKind::StateHash => {
+                Box::pin(ready(self.replica_or_refuse(group).and_then(|it| it.handle_hash_request(body))))
+            }
             PeerRequestKind::Exchange | PeerRequestKind::Sightings => {
                 let text = format!("{kind:?} is not served here");
                 Box::pin(ready(Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text))))

@@ -146,7 +146,7 @@ impl Node {
     }
 
     /// Returns the release that all nodes run, as far as this one knows.
-    pub(super) fn cluster_release(&self) -> ReleaseVersion {
+    pub fn cluster_release(&self) -> ReleaseVersion {
         self.inner.ctx.with_cluster_map(ClusterMap::release)
     }
 

@@ -5,6 +5,7 @@
 
 pub mod access;
 mod admin;
+pub mod backup;
 pub mod blocking;
 pub mod call;
 pub mod cross_shard;
@@ -15,6 +16,7 @@ pub mod large_replies;
 pub(crate) mod lifecycle;
 pub mod modifiers;
 pub mod pubsub;
+pub mod restore;
 pub(crate) mod scan;
 pub(crate) mod scripts;
 pub mod sessions;

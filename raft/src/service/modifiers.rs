@@ -4,7 +4,10 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use steadfast_codec::types::{ReleaseVersion, TtlMs};
 use steadfast_codec::{Encode, limits};
+use steadfast_lua::sha1_hex;
+use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
+use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::session::{Fence, SessionId};
 use tokio::time::Instant;
@@ -108,10 +111,9 @@ impl Node {
             return Ok(());
         }
         for shard in self.local_data_shards() {
-            let Some(now) = shard.time().current_log_time() else { continue };
-            if let Err(error @ IdempotencyError::KeyReused) =
-                shard.read_applied_state().state.idempotency().find(request, now)
-            {
+            let (now, applied) = (shard.time().current_log_time(), shard.read_applied_state());
+            let found = applied.state.idempotency().find(request, now.unwrap_or_else(|| applied.state.now()));
+            if let Err(error @ IdempotencyError::KeyReused) = found {
                 return Err(RequestError::NotApplied(RequestRefusal::Idempotency(error)));
             }
         }
@@ -135,7 +137,19 @@ fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
     if let Some(options) = same.batch_options_mut() {
         *options = BatchExecutionContext { release: ReleaseVersion::V0_3, ..BatchExecutionContext::default() };
         same.conditions.clear();
+        same.commands.iter_mut().for_each(name_script_by_hash);
     }
     let session = modifiers.owner.as_ref().map(|owner| owner.session);
     xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())
+}
+
+/// Whether a hash was replaced by its script depends on the node's cache.
+fn name_script_by_hash(command: &mut KeyCommand) {
+    if let KeyCommand::Call(call) = command
+        && let Some(script) = call.as_script()
+    {
+        let hash = if script.is_hash { script.text.to_ascii_lowercase() } else { sha1_hex(script.text).into() };
+        let name: &[u8] = if script.is_read_only { b"EVALSHA_RO" } else { b"EVALSHA" };
+        ((call.operation, _), call.args[0]) = (CommandSpec::by_name(name).expect("it is listed"), hash.into());
+    }
 }

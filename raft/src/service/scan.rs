@@ -49,6 +49,17 @@ impl Node {
         self.fetch_merged_page(KeyScanRangeAndLimits { prefix: last, ..scan }, consistency, seen, deadline).await
     }
 
+    /// Whether the caller may read what all keys with `prefix` hold, in `db` or else in all databases.
+    pub fn may_read_all(&self, db: Option<Database>, prefix: &[u8]) -> bool {
+        let Ok(Some(rights)) = self.caller_rights_if_restricted() else { return true };
+        self.databases().filter(|it| db.is_none_or(|db| db == *it)).all(|db| {
+            rights
+                .in_db(db)
+                .permitted_subprefixes(&CommandPermission::DUMP, prefix)
+                .is_ok_and(|parts| parts == [prefix])
+        })
+    }
+
     /// Returns the next database after `db` in which the caller may read what keys with `prefix` hold.
     pub fn next_readable_db(&self, db: Database, prefix: &[u8]) -> Option<Database> {
         // A revoked login is refused by the read that follows.

@@ -133,7 +133,10 @@ impl Node {
     }
 
     /// Returns a map that has every change of settings that was acknowledged before.
-    async fn routing_table_linearizable(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
+    pub(super) async fn routing_table_linearizable(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, RequestError> {
         let version = self
             .inner
             .router

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use steadfast_codec::types::{Database, ShardId};
@@ -209,6 +210,16 @@ impl Node {
         self.inner.monitor.register_log_metrics(&mut registry);
         self.inner.monitor.register_shard_metrics(&mut registry);
         self.inner.monitor.register_shard_counters(&mut registry);
+        self.inner.membership.scrubber.register(&mut registry);
+        let memory_max = self.memory_bytes_max().map_or(f64::INFINITY, |bytes| bytes as f64);
+        registry.register(
+            "memory_max_bytes",
+            "The memory_max in effect; infinite without a limit",
+            ConstGauge::new(memory_max),
+        );
+        let backup_at = self.inner.ctx.routing_table().cluster_map().last_backup_at().unwrap_or_default();
+        let help = "When the latest stored backup was taken, or 0; alert on its age";
+        registry.register("last_backup_timestamp_seconds", help, ConstGauge::new(backup_at.0 / 1_000));
         self.inner.monitor.register_histograms(&mut registry);
         self.inner.router.coordinator.stats.register(&mut registry);
         self.register_namespace_metrics(&mut registry);

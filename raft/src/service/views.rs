@@ -1,4 +1,4 @@
-//! Views: a collection, or a read's reply, as of one moment, read in parts while the data goes on changing.
+//! Views: a collection, a read's reply or a whole shard, as of one moment, read in parts while the data goes on changing.
 //!
 //! A view is a clone at some replica of the key's shard. It is free to take, and then retains what
 //! later writes replace: at worst the whole collection. So a node bounds the size of its views, and
@@ -10,10 +10,14 @@
 //!                            | 3 close  view u64
 //!                            | 4 open a reply  query | consistency | is extra u8
 //!                            | 5 read a reply  view u64 | page u64
+//!                            | 6 open a shard  token u64
+//!                            | 7 read a shard  view u64 | page u64
 //!   answer    to open   option (view u64 | type u8 | option expires in ms u64)
 //!             to read   option next u64 | words: list32 of bytes32 | option list32 of ends u64
 //!             to 4      header | guarantee | view u64 | first page
 //!             to 5      page: list32 of parts
+//!             to 6      view u64 | summary of the shard
+//!             to 7      compressed content: bytes32
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +33,8 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::backup::BackedUpShard;
+use crate::backup::cursor::ShardContentCursor;
 use crate::node::api::{
     Collection, CollectionItemPage, FreshnessGuarantee, ReadConsistency, ResponseHeader, ShardResponse, ValueType,
 };
@@ -36,6 +42,7 @@ use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
 use crate::replica::lookup::ShardReadError;
 use crate::replica::read::paged::{PagedQuery, PagedRead};
+use crate::replica::stages::StageTicket;
 use crate::routing::read::{add_transit_to_staleness, read_shard};
 use crate::service::Node;
 use crate::sys::runtime;
@@ -139,6 +146,22 @@ enum CollectionViewRequest {
         view: u64,
         page: u64,
     },
+    /// The state that a leader has kept for a cut.
+    OpenShard {
+        token: u64,
+    },
+    ReadShard {
+        view: u64,
+        page: u64,
+    },
+}
+
+/// A view of a shard.
+#[derive(Debug)]
+pub(super) struct WholeShardView {
+    view: OpenView,
+    pub(super) summary: BackedUpShard,
+    page_number: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -167,6 +190,8 @@ layout!(enum CollectionViewRequest, "request for a view" {
     3 => Close { view },
     4 => OpenReply { query, consistency, is_extra },
     5 => ReadReply { view, page },
+    6 => OpenShard { token },
+    7 => ReadShard { view, page },
 });
 layout!(
     struct ReplyPage {
@@ -203,6 +228,7 @@ enum ViewContent {
     /// With the shard's time as of the view.
     Collection(Collection, LogTime),
     Reply(Arc<Mutex<ReplyCursor>>),
+    Shard(Arc<tokio::sync::Mutex<ShardContentCursor>>),
 }
 
 struct ReplyCursor {
@@ -271,6 +297,18 @@ impl Node {
             self.pause_or_give_up(error, pause, deadline).await?;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
         }
+    }
+
+    pub(super) async fn open_shard_view(
+        &self,
+        (shard, ticket): (ShardId, StageTicket),
+    ) -> Result<WholeShardView, CollectionViewError> {
+        let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
+        let holder = (ticket.position.term.leader.node(), group);
+        let request = CollectionViewRequest::OpenShard { token: ticket.token };
+        let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
+        let (number, summary) = opened.map_err(|refused| CollectionViewError::Unavailable(refused.text))?;
+        Ok(WholeShardView { view: OpenView { node: self.clone(), holder, number }, summary, page_number: 0 })
     }
 
     /// Follows a round in which no replica opened a view.
@@ -373,6 +411,23 @@ impl ReplyView {
     }
 }
 
+impl WholeShardView {
+    /// `None`: there is no more.
+    pub(super) async fn next_page(&mut self) -> Result<Option<Bytes>, CollectionViewError> {
+        self.page_number += 1;
+        Ok(Some(self.read_page().await?).filter(|page| !page.is_empty()))
+    }
+
+    pub(super) async fn keep_alive(&self) -> Result<(), CollectionViewError> {
+        self.read_page().await.map(drop)
+    }
+
+    async fn read_page(&self) -> Result<Bytes, CollectionViewError> {
+        let request = CollectionViewRequest::ReadShard { view: self.view.number, page: self.page_number };
+        self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await
+    }
+}
+
 impl CollectionSnapshotHandle {
     pub fn kind(&self) -> ValueType {
         self.opened.kind
@@ -430,7 +485,24 @@ impl CollectionViewStore {
                 Ok(Box::pin(self.open_reply(group, query, consistency, is_extra)).await?.to_bytes())
             }
             CollectionViewRequest::ReadReply { view, page } => self.read_reply(view, page),
+            CollectionViewRequest::OpenShard { token } => Ok(self.open_shard(group, token)?.to_bytes()),
+            CollectionViewRequest::ReadShard { view, page } => {
+                let Some(ViewContent::Shard(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
+                let page = cursor.lock().await.read(page).await;
+                Ok(page.ok_or_else(out_of_order_refusal)?.to_bytes())
+            }
         }
+    }
+
+    /// It is not counted: if it retains too much, [writes slow down](crate::replica::write::headroom), as for a snapshot.
+    fn open_shard(&self, group: GroupId, token: u64) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
+        let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
+        let state = state.ok_or_else(|| self.gone_refusal())?;
+        let summary = BackedUpShard::of(group.shard, &state);
+        let cursor = ShardContentCursor::new(state, self.ctx.io.disk.io_thread_mode());
+        let content = ViewContent::Shard(Arc::new(cursor.into()));
+        let view = StoredCollectionView { content, bytes: 0, shared_value: None, used_at: Instant::now() };
+        Ok((self.admit(view, true)?, summary))
     }
 
     async fn open_view(
@@ -537,7 +609,7 @@ impl CollectionViewStore {
             cursor.page = ReplyPage { parts: cursor.rest.next_page() }.to_bytes();
             cursor.page_number = page;
         } else if page != cursor.page_number {
-            return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, "pages are read in order"));
+            return Err(out_of_order_refusal());
         }
         Ok(cursor.page.clone())
     }
@@ -566,6 +638,10 @@ async fn sweep_idle_views(table: Weak<Mutex<CollectionViewTable>>) {
             return;
         }
     }
+}
+
+fn out_of_order_refusal() -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::Malformed, "pages are read in order")
 }
 
 fn overloaded_refusal() -> PeerRequestRefusal {

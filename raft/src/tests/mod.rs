@@ -35,6 +35,7 @@ use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind};
 use crate::transport::link::PeerResponseError;
 
+mod backup;
 mod bootstrap;
 mod channels;
 mod cross_shard;
@@ -52,6 +53,7 @@ mod reads;
 mod replicas;
 mod reports;
 mod scripts;
+mod scrub;
 mod sessions;
 mod stale;
 mod uploads;

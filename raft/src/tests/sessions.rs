@@ -18,7 +18,7 @@ use crate::service::sessions::SessionTtl;
 
 const TTL: Duration = Duration::from_secs(2);
 
-fn deadline() -> Instant {
+pub(super) fn deadline() -> Instant {
     Instant::now() + PATIENCE
 }
 
@@ -54,7 +54,7 @@ fn ephemeral(host: &SimHost, session: SessionId) -> Node {
     host.node.with_modifiers(WriteModifiers { session: Some(session), ..WriteModifiers::default() })
 }
 
-async fn run(node: &Node, words: &[&str]) -> Result<RedisReply, RequestError> {
+pub(super) async fn run(node: &Node, words: &[&str]) -> Result<RedisReply, RequestError> {
     let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
     let call = node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid");
     Ok(node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline()).await?.body.remove(0))
@@ -196,10 +196,11 @@ fn ephemeral_keys_vanish_together_and_with_their_locks_unless_they_were_overwrit
             loop {
                 let holder =
                     hosts[3].node.inspect_lock(lock_name(), deadline()).await.expect("it serves").first_token();
-                match count_existing(&hosts[3], &keys).await {
-                    RedisReply::Integer(1) => break,
-                    count => assert_eq!((count, holder, is_closed), (RedisReply::Integer(6), fence.token, false)),
+                let count = count_existing(&hosts[3], &keys).await;
+                if count == RedisReply::Integer(1) {
+                    break;
                 }
+                assert_eq!((count, holder, is_closed), (RedisReply::Integer(6), fence.token, false));
                 assert!(opened.elapsed() < 2 * TTL);
                 sleep(Duration::from_millis(20)).await;
             }

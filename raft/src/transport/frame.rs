@@ -99,6 +99,8 @@ pub enum PeerRequestKind {
     Cursor = 43,
     /// Open, read or close a view of a collection of this group. Since release 0.3.
     View = 44,
+    /// What was the hash of your replica of this group after this entry? Since release 0.3.
+    StateHash = 45,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
@@ -108,7 +110,7 @@ pub enum PeerRequestKind {
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -133,6 +135,7 @@ impl PeerRequestKind {
         Self::Script,
         Self::Cursor,
         Self::View,
+        Self::StateHash,
         Self::Claim,
         Self::Release,
         Self::InitializeGroup,

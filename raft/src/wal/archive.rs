@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::GroupId;
+use steadfast_codec::types::WalSequence;
 
 use super::LogEntry;
 use super::batch::{HEADER_BYTES, SegmentId, WalBatchHeader};
@@ -105,6 +106,31 @@ pub(super) fn read_entries(
     Ok(piece.entries)
 }
 
+/// Follows the chain of batches up to `synced`, as a start would.
+pub(super) fn verify_segments(archive: &Mutex<WalIndexAndSegments>, synced: WalSequence) -> io::Result<()> {
+    let segments = lock_archive(archive).live.clone();
+    // The last batch that was read, and why no more follow it in its segment.
+    let mut end: Option<(WalSequence, io::Error)> = None;
+    for (segment, live) in segments {
+        let mut batches = SegmentBatchReader::at_head(segment, &live);
+        let (mut last, _) = batches.next_batch()?;
+        if let Some((_, damage)) = end.filter(|(before, _)| before.0 + 1 != last.0) {
+            return Err(damage);
+        }
+        end = loop {
+            if synced <= last {
+                return Ok(());
+            }
+            match batches.next_batch() {
+                Ok((next, _)) => last = next,
+                Err(error) => break Some((last, error)),
+            }
+        };
+        live.file.file.release_cache();
+    }
+    end.map_or(Ok(()), |(_, damage)| Err(damage))
+}
+
 struct WalReadProgress {
     entries: Vec<LogEntry>,
     next: u64,
@@ -139,7 +165,15 @@ impl<'a> SegmentBatchReader<'a> {
         Self { live, at: *at, window: relocating.clone().unwrap_or_default(), window_offset: at.offset }
     }
 
+    fn at_head(segment: SegmentId, live: &'a LiveWalSegment) -> Self {
+        Self { live, at: WalSegmentAndOffset { segment, offset: 0 }, window: Bytes::new(), window_offset: 0 }
+    }
+
     pub(super) fn next_payload(&mut self) -> io::Result<Bytes> {
+        self.next_batch().map(|(_, payload)| payload)
+    }
+
+    fn next_batch(&mut self) -> io::Result<(WalSequence, Bytes)> {
         let (secret, WalSegmentAndOffset { segment, offset }) = (self.live.secret, self.at);
         let head = self.read_bytes(HEADER_BYTES)?;
         let header = WalBatchHeader::parse_unverified(&head).filter(|header| {
@@ -149,7 +183,7 @@ impl<'a> SegmentBatchReader<'a> {
         let batch = self.read_bytes(HEADER_BYTES + header.len as usize)?;
         let payload = header.verified_payload(&batch, secret).ok_or_else(|| self.corruption_error())?;
         self.at.offset += header.disk_bytes();
-        Ok(batch.slice_ref(payload))
+        Ok((header.sequence, batch.slice_ref(payload)))
     }
 
     /// Returns the next `len` bytes; fewer only at the end of the file.

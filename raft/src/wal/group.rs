@@ -111,6 +111,17 @@ impl Wal {
         self.shared.refresh_free_space();
     }
 
+    /// Reads all that is durable. Fails with [`io::ErrorKind::InvalidData`] if a start would find it damaged.
+    pub(crate) async fn verify(&self) -> io::Result<()> {
+        let (archive, synced) = (Arc::clone(&self.shared.archive), self.last_synced());
+        self.shared.thread.run(move || archive::verify_segments(&archive, synced)).await
+    }
+
+    /// Has snapshots replace all that is on disk now, because some of it is damaged.
+    pub(crate) async fn retire_segments(&self) -> Result<(), WalClosedError> {
+        self.shared.queue.send(WalWriterRequest::RetireSegments).await.or(Err(WalClosedError))
+    }
+
     /// Returns whether the disk has no space for the largest entry.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.stats().disk_room_bytes == 0

@@ -178,6 +178,7 @@ fn new_tail(
         next_seed: None,
         buffer: WalBatchBuffer::default(),
         has_unwritten_batch: false,
+        retired_through: None,
     }
 }
 

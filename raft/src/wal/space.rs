@@ -36,6 +36,7 @@ use steadfast_codec::types::{GroupId, WalSequence};
 use tokio::time::Instant;
 
 use super::WalConfig;
+use super::batch::SegmentId;
 use super::index::WalIndex;
 
 const FILL_TIME: Duration = Duration::from_secs(8);
@@ -289,7 +290,7 @@ impl WalSharedCounters {
 pub(crate) struct GroupsDueForSnapshot {
     /// Their log since the last snapshot is long enough.
     pub due: Vec<GroupId>,
-    /// They keep the oldest segment from being freed, and the log has more than it should.
+    /// They keep the oldest segment from being freed, and the log has more than it should, or that one is retired.
     pub pinning: Vec<GroupId>,
 }
 
@@ -344,7 +345,7 @@ pub(super) fn snapshot_demand(
     config: &WalConfig,
     allowed: WalSegmentCountLimits,
     index: &WalIndex,
-    used: usize,
+    (used, retired_through): (usize, Option<SegmentId>),
 ) -> GroupsDueForSnapshot {
     let disk_bytes = config.segments_max as u64 * config.segment_bytes;
     let least = config.memory_bytes_max.min(disk_bytes) / limits::LOG_SNAPSHOT_DIVISOR;
@@ -357,7 +358,7 @@ pub(super) fn snapshot_demand(
     due.extend(largest_groups_if_total_over(&all, least.max(limits::LOG_REPLAY_BYTES_MAX)));
     due.sort_unstable();
     due.dedup();
-    let oldest = index.oldest_segment().filter(|_| allowed.soft_max < used);
+    let oldest = index.oldest_segment().filter(|oldest| allowed.soft_max < used || Some(*oldest) <= retired_through);
     let pins = index.groups.iter().filter(|(_, holding)| oldest.is_some() && holding.oldest_segment() == oldest);
     GroupsDueForSnapshot { due, pinning: pins.map(|(group, _)| *group).collect() }
 }

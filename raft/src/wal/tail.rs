@@ -47,6 +47,8 @@ pub(super) struct WalSegmentAppender {
     pub(super) buffer: WalBatchBuffer,
     /// Whether the buffered batch is sealed but unwritten, for lack of space.
     pub(super) has_unwritten_batch: bool,
+    /// Segments up to this one may be damaged, so they are freed as soon as snapshots allow.
+    pub(super) retired_through: Option<SegmentId>,
 }
 
 impl WalSegmentAppender {
@@ -69,7 +71,7 @@ impl WalSegmentAppender {
             return Ok(());
         }
         let bytes = HEADER_BYTES + records.iter().map(WalRecord::encoded_bytes_max).sum::<usize>();
-        if !self.fits_in_segment(bytes) {
+        if !self.fits_in_segment(bytes) || Some(self.segment) <= self.retired_through {
             self.rotate_segment()?;
             self.rewrite_oldest_segment_entries()?;
         }
@@ -116,6 +118,9 @@ impl WalSegmentAppender {
         let unneeded = archive.release_before(first);
         let used = archive.live.len();
         drop(archive);
+        if self.retired_through.take_if(|last| *last < first).is_some() {
+            tracing::info!("the damaged part of the log is gone");
+        }
         self.segments.retire_segments(unneeded, used)
     }
 
@@ -226,7 +231,7 @@ impl WalSegmentAppender {
             let archive = self.lock_archive();
             let oldest = archive.index.oldest_segment();
             let is_long = 2.max(self.limits.soft_max / 2) < archive.live.len();
-            if !is_long || oldest.is_none_or(|oldest| oldest == self.segment) {
+            if !is_long || oldest <= self.retired_through || oldest == Some(self.segment) {
                 return Ok(());
             }
             let groups = archive.index.groups.iter();
@@ -253,7 +258,7 @@ impl WalSegmentAppender {
             let (index, used) = (&archive.index, archive.live.len());
             self.limits.adapt(&self.config, index, used, self.segments.space.free_bytes);
             let bytes = archive.live.values().map(|live| live.file.bytes).sum::<u64>();
-            let pressure = snapshot_demand(&self.config, self.limits, index, used);
+            let pressure = snapshot_demand(&self.config, self.limits, index, (used, self.retired_through));
             (index.groups.len(), used, bytes, pressure)
         };
         let align = self.align as u64;

@@ -207,6 +207,7 @@ impl WalWriter {
                 self.tail.gauges.is_refresh_pending.store(false, Ordering::Relaxed);
                 self.tail.segments.invalidate_cached_free_space();
             }
+            WalWriterRequest::RetireSegments => self.tail.retired_through = Some(self.tail.segment),
             WalWriterRequest::Close => self.queue.close(),
         }
     }
@@ -247,6 +248,7 @@ impl WalWriter {
                 WalWriterRequest::Record(..)
                 | WalWriterRequest::SnapshotCoverage(..)
                 | WalWriterRequest::RefreshFreeSpace
+                | WalWriterRequest::RetireSegments
                 | WalWriterRequest::Close => {
                     self.carried_over = Some(item);
                     break;
@@ -362,6 +364,8 @@ pub(super) enum WalWriterRequest {
     RefreshFreeSpace,
     /// Write what is queued, and stop.
     Close,
+    /// Stop needing the segments that there are now.
+    RetireSegments,
 }
 
 impl fmt::Debug for WalWriterRequest {
@@ -375,6 +379,7 @@ impl fmt::Debug for WalWriterRequest {
             }
             Self::RefreshFreeSpace => f.write_str("Measure"),
             Self::Close => f.write_str("Close"),
+            Self::RetireSegments => f.write_str("RetireSegments"),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::entry::codec::AnyWriteResult;
 use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
 use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use crate::entry::request::WriteRequest;
-use crate::limit::{NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS};
+use crate::limit::{NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS, NO_SCRIPT};
 use crate::values::sequence::{ItemSequence, SequenceIter};
 
 const RECORD: u8 = 1;
@@ -123,7 +123,11 @@ fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
         WriteResult::Aborted { reason, .. } => !matches!(reason, AbortReason::Session(_)),
         // A client whose watched keys have changed reads them and tries again.
         WriteResult::ConditionFailed { .. } => request.batch_options().is_none(),
-        WriteResult::Executed { .. } => !result.call_replies().next().is_some_and(is_retried),
+        WriteResult::Executed { .. } => {
+            // A client then loads the script, and repeats the request.
+            let lacks_script = result.call_replies().any(|reply| reply.failure() == Some(&NO_SCRIPT));
+            !lacks_script && !result.call_replies().next().is_some_and(is_retried)
+        }
     }
 }
 

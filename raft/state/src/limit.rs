@@ -23,6 +23,9 @@ pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the
 /// The only reply of a batch with a script that needs keys of other shards, or locked ones. Clients never see it.
 pub const NEEDS_OTHER_SHARDS: Failure = Failure::from_static(FailureKind::CrossSlot, "the script needs other shards");
 
+/// Redis's error for an unknown script hash. Clients then send the source.
+pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
+
 /// What the errors about the size of a reply say, in every release. Their kind does not travel between nodes.
 const TOO_LARGE_PHRASES: [&str; 3] =
     ["the answer would be too large", "are too large together", "the answer of the script is too large"];

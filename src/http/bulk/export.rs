@@ -51,6 +51,7 @@ const KNOWN_PARAMETERS: [QueryParam; 7] = [
     QueryParam::Timeout,
 ];
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
+const PARTIAL: HeaderName = HeaderName::from_static(header::PARTIAL);
 const STALENESS_MS: HeaderName = HeaderName::from_static(header::STALENESS_MS);
 
 /// More keys than any cluster has: a cursor with a higher count is invalid.
@@ -96,7 +97,7 @@ pub(in crate::http) async fn stream_export(
     let HttpSharedState { node, capacity, .. } = app;
     let cluster = node.cluster_id().unwrap_or_default();
     let params = parse_export_request(request.uri(), request.headers(), cluster)?;
-    let at_ms = node.wall_ms();
+    let (at_ms, is_partial) = (node.wall_ms(), !node.may_read_all(params.db, &params.prefix));
     let from = params.start.clone().resolve(node, params.consistency, Instant::now() + params.timeout).await;
     let from = from.map_err(|error| list::list_error_to_problem(&error, &node.status()))?;
     let mut export = ExportStream {
@@ -136,6 +137,7 @@ pub(in crate::http) async fn stream_export(
     let promised = if staleness_ms.is_some() { "stale" } else { "linearizable" };
     headers.insert(CONSISTENCY, HeaderValue::from_static(promised));
     headers.extend(staleness_ms.map(|ms| (STALENESS_MS, HeaderValue::from(ms))));
+    headers.extend(is_partial.then_some((PARTIAL, HeaderValue::from_static("true"))));
     Ok(response)
 }
 

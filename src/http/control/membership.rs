@@ -18,6 +18,7 @@ use steadfast_cli::api::membership::{
     Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, REASON_BYTES_MAX,
     State, Unsafe,
 };
+use steadfast_cli::api::membership::{FinishedUpgrade, ReplicasRequest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
@@ -29,7 +30,7 @@ use steadfast_raft::sys::net::PeerAddress;
 use steadfast_state::entry::membership::MembershipRequest as Requested;
 use tokio::time::Instant;
 
-use super::init;
+use super::{init, setting};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, extended_problem_response, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
@@ -40,6 +41,7 @@ use crate::http::{auth, body};
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json; add \"replaces\": 2 to replace node 2";
+const REPLICAS_EXAMPLE: &str = "send {\"replicas\": 5} as application/json";
 const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,15 +86,45 @@ pub(in crate::http) async fn add_node(
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
+    handle_change_with_body(app, caller, request, (JOIN_EXAMPLE, parse_join)).await
+}
+
+pub(in crate::http) async fn set_replica_count(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    handle_change_with_body(app, caller, request, (REPLICAS_EXAMPLE, parse_replicas)).await
+}
+
+async fn handle_change_with_body(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+    (example, parse): (&str, impl FnOnce(&[u8]) -> Result<MembershipChangeRequest, Box<Problem>>),
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    body::require_json_type(&head.headers, JOIN_EXAMPLE)?;
+    body::require_json_type(&head.headers, example)?;
     let options = MembershipRequestOptions::parse(&head.uri, caller.client.address, started)?;
     body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let body = body::read_body(body, BODY_BYTES_MAX, options.deadline).await?;
-    let response = dry_run_or_begin_change(&app.node, &parse_join(&body)?, &options).await?;
+    let response = dry_run_or_begin_change(&app.node, &parse(&body)?, &options).await?;
     Ok(auth::with_audit_detail(response, String::from_utf8_lossy(&body).into_owned()))
+}
+
+pub(in crate::http) async fn finish_upgrade(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
+    let release = app.node.finish_upgrade(deadline).await.map_err(|error| {
+        let is_refused = matches!(error, MembershipChangeError::Conflict(_));
+        if is_refused { ErrorCode::ChangeConflict } else { ErrorCode::ChangeUnfinished }.with_detail(error.to_string())
+    })?;
+    Ok(json_response(StatusCode::OK, &FinishedUpgrade { release: release.to_string() }))
 }
 
 /// Applies a change to the node named in the path.
@@ -201,6 +233,17 @@ fn parse_join(bytes: &[u8]) -> Result<MembershipChangeRequest, Box<Problem>> {
     })
 }
 
+fn parse_replicas(bytes: &[u8]) -> Result<MembershipChangeRequest, Box<Problem>> {
+    let ReplicasRequest { replicas: count } = body::parse_json_object(bytes, REPLICAS_EXAMPLE)?;
+    if count % 2 == 0 || u32::from(count) < limits::REPLICAS_MIN {
+        let detail = format!("the replica count must be odd and at least {}, not {count}", limits::REPLICAS_MIN);
+        return Err(
+            ErrorCode::BadParameter.with_hint(detail, "3 replicas survive the loss of one node, and 5 that of two")
+        );
+    }
+    Ok(MembershipChangeRequest::SetReplicas { count })
+}
+
 /// Returns the node that `/v1/cluster/nodes/{id}...` names.
 fn node_id_from_path(path: &str) -> Result<NodeId, Box<Problem>> {
     let id = path.split('/').nth(4).unwrap_or_default();
@@ -264,6 +307,7 @@ fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
         Requested::Undrain { .. } => (Kind::Undrain, None, None),
         Requested::Pause => (Kind::Pause, None, None),
         Requested::Resume => (Kind::Resume, None, None),
+        Requested::SetReplicas { .. } => (Kind::Replicas, None, None),
     };
     let (sender, reason) = record.requested_by.split_once(' ').unwrap_or((&record.requested_by, ""));
     let failed = record.ended.as_ref().and_then(|(_, failed)| failed.clone());
@@ -273,6 +317,7 @@ fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
         node: record.node.map(|node| node.0),
         replaces,
         peer: peer.cloned(),
+        replicas: if let Requested::SetReplicas { count } = record.request { Some(count) } else { None },
         by: sender.to_owned(),
         reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
         begun_ms: record.started_at.0,

@@ -23,6 +23,7 @@ use super::response::{HttpHandlerResult, json_response};
 use crate::listener::WRITE_TIMEOUT;
 use crate::tls::TlsContext;
 
+pub(super) mod backup;
 pub(super) mod cache;
 pub(super) mod init;
 pub(super) mod libraries;

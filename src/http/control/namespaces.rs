@@ -127,7 +127,7 @@ mod tests {
             ("prefix", "a*b"),
             ("prefix", &long),
             ("quota", "0"),
-            ("max_value", "1kb"),
+            ("max_value", "1kilo"),
             ("policy", "mru"),
             ("default_ttl", "0s"),
         ] {

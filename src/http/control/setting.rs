@@ -21,6 +21,11 @@ pub(super) fn check_head_and_get_deadline(
     headers: &HeaderMap,
 ) -> Result<Instant, Box<Problem>> {
     auth::check_origin(headers)?;
+    parse_deadline(app, uri)
+}
+
+/// Fails on a node that is in no cluster.
+pub(super) fn parse_deadline(app: &HttpSharedState, uri: &Uri) -> Result<Instant, Box<Problem>> {
     let timeout = QueryParams::parse(uri, &[QueryParam::Timeout])?.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     app.node.cluster_id().ok_or_else(no_cluster)?;
     Ok(Instant::now() + timeout)

@@ -436,6 +436,10 @@ error_codes! {
     /// a value does not fit in the response
     ResponseFull = "response-full", 503, "The response is full",
         advice: "retry that key";
+    /// the cluster is not empty, or too small for the backup
+    RestoreRefused = "restore-refused", 409, "The backup cannot be restored here",
+        advice: "restore into an empty cluster that is large enough",
+        hint: "restore into an empty cluster that is large enough";
     /// the cluster has too many sessions and waiters, or the session too many locks or keys
     SessionsFull = "sessions-full", 507, "Sessions are at a limit",
         advice: "close sessions, release locks or delete ephemeral keys",

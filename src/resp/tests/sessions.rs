@@ -85,3 +85,24 @@ fn transaction_may_be_ephemeral_and_idempotent_and_sequential_keys_ascend() {
         });
     }
 }
+
+#[test]
+fn idempotent_transaction_counts_once_whatever_its_repeat_watches_or_the_script_cache_holds() {
+    with_port(6, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        for (count, watched) in (1..).zip(["b", "c", "d", "g"]) {
+            let transaction = format!("MULTI\r\nIDEMPOTENT {watched}\r\nINCR a\r\nEXEC");
+            for request in [format!("WATCH {watched}\r\n{transaction}"), transaction] {
+                assert!(client.run_inline(&request).await.ends_with(&format!("+OK :{count}")), "{watched}");
+            }
+        }
+        let script = "return(redis.call('INCR',KEYS[1]))";
+        let hash = steadfast_lua::sha1_hex(script.as_bytes());
+        let transaction = format!("MULTI\r\nIDEMPOTENT s\r\nEVALSHA {hash} 1 n\r\nEXEC");
+        assert!(client.run_inline(&transaction).await.contains("-NOSCRIPT"));
+        for before in [format!("SCRIPT LOAD \"{script}\""), "SCRIPT FLUSH".to_owned()] {
+            client.run_inline(&before).await;
+            assert!(client.run_inline(&transaction).await.ends_with("+OK :1"), "{before}");
+        }
+    });
+}

@@ -116,9 +116,18 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
     cluster.assert_replicas_equal();
     let expected = contents::read_contents(&mut CompatClient::open(&cluster.nodes[OLD]), &writer.logins);
     CompatClient::open(&cluster.nodes[OLD]).run_cli("placement resume");
-    restart_as_build(&mut cluster, 0, new);
-    restart_as_build(&mut cluster, 1, new);
-    finish_upgrade(&mut cluster, |cluster| restart_as_build(cluster, 2, new));
+    // While one node holds the upgrade, all can run this build and still go back.
+    cluster.nodes[1].environment.push(("STEADFAST_HOLD_UPGRADE", "true".into()));
+    (0..3).for_each(|node| restart_as_build(&mut cluster, node, new));
+    transfer_all_leaders_to(&cluster, 0);
+    across_shards(&cluster).expect_err("the upgrade is held");
+    restart_as_build(&mut cluster, 2, old);
+    let finish = |cluster: &ProcessCluster| {
+        cluster.client(0).send("POST", "/v1/cluster/finish-upgrade", &[], b"").map(|it| it.status).ok()
+    };
+    assert_eq!(finish(&cluster), Some(409));
+    restart_as_build(&mut cluster, 2, new);
+    finish_upgrade(&mut cluster, |cluster| eventually("it is finished", || (finish(cluster)? == 200).then_some(())));
     let found = contents::read_contents(&mut CompatClient::open(&cluster.nodes[OLD]), &writer.logins);
     contents::assert_same_contents(&expected, &found);
     assert_eq!(across_shards(&cluster), Ok(json!(1)));

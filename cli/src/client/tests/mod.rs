@@ -349,7 +349,7 @@ fn every_public_client_method_appears_in_the_example() {
         let text = std::fs::read_to_string(path).expect("text");
         let mut old = false;
         for line in text.lines() {
-            old |= line.trim_start().starts_with("#[deprecated");
+            old |= ["#[deprecated", "#[doc(hidden)]"].iter().any(|mark| line.trim_start().starts_with(mark));
             let Some((_, rest)) = line.split_once("pub async fn ") else { continue };
             let name = rest.split(['(', '<']).next().expect("split gives one");
             assert!(old || example.contains(&format!(".{name}(")), "{name} has no example");

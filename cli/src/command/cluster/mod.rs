@@ -1,16 +1,19 @@
 //! `steadfast cluster` and its subcommands
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use self::survey::survey_cluster;
+use super::change::ConfirmAndWaitFlags;
 use super::change::wait_for_operation;
 use super::error::CliError;
 use super::stderr::print_stderr;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
 use crate::api::membership::State;
 use crate::client::Client;
+use crate::client::membership::Change;
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 use crate::output::report::ClusterHealthVerdict;
@@ -74,6 +77,20 @@ pub enum ClusterSubcommand {
         #[arg(value_parser = POLICIES)]
         policy: Option<String>,
     },
+    /// Change how many replicas each shard has
+    #[command(long_about = REPLICAS_HELP)]
+    Replicas {
+        /// Odd, at least 3, and at most the number of nodes
+        count: u16,
+        #[command(flatten)]
+        flags: ConfirmAndWaitFlags,
+    },
+    /// End an upgrade that was held open; nodes can then no longer go back
+    #[command(long_about = FINISH_UPGRADE_HELP)]
+    FinishUpgrade,
+    /// Make a working cluster from the survivors of a lost majority
+    #[command(long_about = RECOVER_HELP)]
+    Recover(RecoverCliArgs),
     /// Wait until the cluster is healthy, or every shard has a leader
     #[command(long_about = wait::HELP)]
     Wait(wait::ClusterWaitCliArgs),
@@ -94,10 +111,56 @@ impl ClusterSubcommand {
             Self::Topology => Ok(CliCommandResult::Topology(survey_cluster(client).await?)),
             Self::History { operation, wait } => show_membership_history(client, operation, wait, quiet).await,
             Self::Eviction { policy } => get_or_set_eviction(client, policy, quiet).await,
+            Self::Replicas { count, flags } => flags.plan_and_execute(Change::Replicas { count }, client, quiet).await,
+            Self::FinishUpgrade => Ok(CliCommandResult::UpgradeFinished(client.finish_upgrade().await?)),
+            Self::Recover(_) => unreachable!("the program runs it itself, since it reads data directories"),
             Self::Wait(command) => Ok(command.run(client).await?),
         }
     }
 }
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RecoverCliArgs {
+    /// The data directory of a stopped survivor; repeat for others. Only the first is changed
+    #[arg(long, value_name = "DIR", required = true)]
+    pub data: Vec<PathBuf>,
+
+    /// Show what would be kept and what may be lost, and change nothing
+    #[arg(long, conflicts_with = "confirm")]
+    pub plan: bool,
+
+    /// The cluster's id, or its first 8 digits, instead of typing it at the prompt
+    #[arg(long, value_name = "CLUSTER")]
+    pub confirm: Option<String>,
+}
+
+const RECOVER_HELP: &str = "\
+Makes a working cluster from the survivors of a majority that is lost for good. Writes that reached
+only the lost nodes are gone. If any lost disk is still readable, start its node instead.
+
+Examples:
+  steadfast cluster recover --data /var/lib/steadfast/data --plan
+  steadfast cluster recover --data /var/lib/steadfast/data
+  steadfast cluster recover --data ./n1 --data ./copy-of-n4          from two survivors of five
+
+Stop all survivors first, and run it as the user that owns the directory. The first directory becomes
+the only node of a new cluster, with the most advanced copy of each shard. Start it as before, and add
+new nodes with `steadfast node add`. Revisions are raised, sessions end, and old nodes are refused.";
+
+const REPLICAS_HELP: &str = "\
+Changes how many replicas each shard has, while the cluster serves. Three survive the loss of one node,
+and five that of two, but each write then costs more.
+
+Examples:
+  steadfast cluster replicas 5 --dry-run
+  steadfast cluster replicas 5 --wait";
+
+const FINISH_UPGRADE_HELP: &str = "\
+Ends an upgrade that nodes hold open with STEADFAST_HOLD_UPGRADE=true. It enables the features of the
+new release, after which no node can go back. All nodes must run that release.
+
+Examples:
+  steadfast cluster finish-upgrade";
 
 const EVICTION_HELP: &str = "\
 Shows or sets the cluster-wide eviction policy, which applies when data reaches memory_max. Changes

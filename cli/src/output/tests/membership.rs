@@ -22,6 +22,7 @@ fn sample_operation(kind: Kind, state: State) -> Operation {
         node: Some(4),
         replaces: None,
         peer: None,
+        replicas: None,
         by: "10.0.0.7".to_owned(),
         reason: Some("new disk".to_owned()),
         begun_ms: 1_795_999_057_000,

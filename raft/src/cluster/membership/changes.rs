@@ -10,8 +10,10 @@
 //! finds the operation of the first.
 
 use steadfast_codec::limits;
+use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
 use steadfast_state::entry::membership::{MembershipRequest, PeerAndHttpAddresses};
+use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, timeout_at};
 
@@ -19,7 +21,9 @@ use super::LocalMembershipReconciler;
 use super::progress::MembershipOperationProgress;
 use super::upgrade::check_release;
 use crate::cluster::placement::plan::{self, PlacementPlan};
+use crate::cluster::placement::policy;
 use crate::node::api::RequestError;
+use crate::node::build_release;
 use crate::node::context::RoutingTable;
 use crate::node::format_node_ids;
 use crate::sys::net::PeerAddress;
@@ -52,6 +56,10 @@ pub enum MembershipChangeRequest {
     Pause,
     /// Resume those changes.
     Resume,
+    /// Give each data shard this many replicas.
+    SetReplicas {
+        count: u16,
+    },
 }
 
 /// Why a request was not begun. Nothing was changed, but for [`MembershipChangeError::Unknown`].
@@ -149,6 +157,24 @@ impl LocalMembershipReconciler {
         Ok((request, plan))
     }
 
+    /// Enables the release of this build, whoever holds the upgrade. Idempotent.
+    pub(crate) async fn finish_upgrade(&self, deadline: Instant) -> Result<ReleaseVersion, MembershipChangeError> {
+        self.router.wait_for_newest_map(deadline).await.map_err(MembershipChangeError::Unavailable)?;
+        let (table, release) = (self.ctx.routing_table(), build_release());
+        let map = table.cluster_map();
+        if map.release() < release {
+            if self.lowest_running_release(map) < Some(release) {
+                let why = format!("not every node is reachable and runs release {release}; see `steadfast node list`");
+                return Err(MembershipChangeError::Conflict(why));
+            }
+            let unfinished = || MembershipChangeError::Unknown("a node did not confirm the upgrade".to_owned());
+            self.pin_next_release_on_all_nodes(map).await.ok_or_else(unfinished)?;
+            let raised = self.router.change_map(MetaCommand::Release(release), deadline).await;
+            raised.map_err(|error| MembershipChangeError::Unknown(error.to_string()))?;
+        }
+        Ok(release)
+    }
+
     /// Validates an operator's request and translates it for the map.
     async fn validate_and_resolve_request(
         &self,
@@ -176,6 +202,11 @@ impl LocalMembershipReconciler {
             MembershipChangeRequest::Undrain { node } => MembershipRequest::Undrain { node: known(node)? },
             MembershipChangeRequest::Pause => MembershipRequest::Pause,
             MembershipChangeRequest::Resume => MembershipRequest::Resume,
+            MembershipChangeRequest::SetReplicas { .. } if table.cluster_map().release() < ReleaseVersion::V0_3 => {
+                let why = "the replica count can change only once all nodes run release 0.3; finish the upgrade";
+                return Err(MembershipChangeError::Conflict(why.to_owned()));
+            }
+            MembershipChangeRequest::SetReplicas { count } => MembershipRequest::SetReplicas { count: *count },
         })
     }
 
@@ -236,6 +267,7 @@ fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
     match request {
         MembershipRequest::Pause => "placement is already paused".into(),
         MembershipRequest::Resume => "placement is not paused".into(),
+        MembershipRequest::SetReplicas { .. } => "a shard needs a replica".into(),
         MembershipRequest::Add { addresses, .. } => {
             format!("a node at {} is already joining", addresses.peer)
         }
@@ -306,12 +338,25 @@ fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> 
         }
         MembershipChangeRequest::Pause if map.is_paused() => "placement is already paused".into(),
         MembershipChangeRequest::Resume if !map.is_paused() => "placement is not paused".into(),
-        MembershipChangeRequest::Drain { .. }
+        MembershipChangeRequest::SetReplicas { count } if has_or_is_getting_replicas(map, *count, earlier) => {
+            format!("the replica count is already {count}")
+        }
+        MembershipChangeRequest::SetReplicas { .. }
+        | MembershipChangeRequest::Drain { .. }
         | MembershipChangeRequest::Undrain { .. }
         | MembershipChangeRequest::Pause
         | MembershipChangeRequest::Resume => return None,
     };
     Some(RedundantChangeReason { why, operation: earlier.map(|(operation, _)| operation) })
+}
+
+fn has_or_is_getting_replicas(
+    map: &ClusterMap,
+    count: u16,
+    earlier: Option<(MembershipOperationId, &MembershipOperationRecord)>,
+) -> bool {
+    let is_running = earlier.is_some_and(|(_, record)| record.ended.is_none());
+    map.replica_count() == usize::from(count) && (is_running || policy::has_replica_count(map))
 }
 
 /// Detects that the node to be added is already a member.
@@ -367,6 +412,9 @@ fn is_same_request(asked: &MembershipChangeRequest, begun: &MembershipRequest) -
         | (MembershipChangeRequest::Undrain { node }, MembershipRequest::Undrain { node: begun }) => node == begun,
         (MembershipChangeRequest::Pause, MembershipRequest::Pause)
         | (MembershipChangeRequest::Resume, MembershipRequest::Resume) => true,
+        (MembershipChangeRequest::SetReplicas { count }, MembershipRequest::SetReplicas { count: begun }) => {
+            count == begun
+        }
         _ => false,
     }
 }

@@ -155,7 +155,9 @@ impl MetaLeaderMembershipDriver<'_> {
         while self.is_still_leader() {
             let table = self.membership.ctx.routing_table();
             let map = table.cluster_map();
-            if let Some(release) = self.membership.pin_next_release_on_all_nodes(map).await {
+            if self.membership.nodes_holding_upgrade(map).is_empty()
+                && let Some(release) = self.membership.pin_next_release_on_all_nodes(map).await
+            {
                 tracing::info!(
                     %release,
                     "every node runs this release: its features are now enabled"
@@ -297,6 +299,10 @@ fn operation_outcome(
             (!leads(*node)).then_some(None)
         }
         MembershipRequest::Drain { .. } => Some(Some("it was cancelled".into())),
+        MembershipRequest::SetReplicas { count } if map.replica_count() == usize::from(*count) => {
+            (policy::has_replica_count(map) && map.pending_changes().is_empty()).then_some(None)
+        }
+        MembershipRequest::SetReplicas { .. } => Some(Some("another count was set".into())),
         MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume => Some(None),
     }
 }

@@ -18,12 +18,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, GroupId, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
+use super::scrub::Scrubber;
 use super::status::StatusMonitor;
 use crate::node::context::{NodeContext, RoutingTable};
 use crate::node::leaders::LeaderBalancer;
@@ -50,6 +52,7 @@ pub(crate) struct LocalMembershipReconciler {
     leaders: Arc<LeaderBalancer>,
     router: Arc<RequestRouter>,
     monitor: Arc<StatusMonitor>,
+    pub(crate) scrubber: Scrubber,
     /// Whether the replica of the meta shard is open or being repaired. Locked to open or close it:
     /// two replicas on one log would vote twice.
     joined: tokio::sync::Mutex<bool>,
@@ -73,7 +76,8 @@ impl LocalMembershipReconciler {
         router: Arc<RequestRouter>,
         monitor: Arc<StatusMonitor>,
     ) -> Self {
-        Self { ctx, replicas, leaders, router, monitor, joined: tokio::sync::Mutex::default() }
+        let scrubber = Scrubber::new(Arc::clone(&ctx), Arc::clone(&replicas), Arc::clone(&router));
+        Self { ctx, replicas, leaders, router, monitor, scrubber, joined: tokio::sync::Mutex::default() }
     }
 
     /// Joins the cluster that claimed this node. Idempotent, and safe to cancel.
@@ -120,6 +124,10 @@ impl LocalMembershipReconciler {
             async move { members::run_raft_membership_reconciler(&membership, &shard).await },
         ));
         meta.attach_task(runtime::spawn(controller::run_membership_controller(Arc::clone(self), meta.clone())));
+        let (membership, shard) = (Arc::clone(self), meta.clone());
+        meta.attach_task(runtime::spawn(async move {
+            join(membership.scrubber.run(), membership.scrubber.close_when_diverged(&shard)).await;
+        }));
     }
 
     /// Closes the replica of a cluster whose bootstrap was abandoned.
@@ -234,16 +242,22 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
     }
 }
 
-/// Opens a replica, activates its group and reconciles its members, while the map lists it.
+/// Opens a replica, activates its group and reconciles its members, while the map lists it and it has not diverged.
 async fn run_replica(membership: Arc<LocalMembershipReconciler>, assignment: ReplicaAssignment) -> GroupId {
     // A failure is noted for this shard; the others go on.
     let opened = membership.replicas.open_or_repair(&assignment).await;
     let serving = async {
-        if let Some(shard) = opened {
+        let Some(shard) = opened else { return std::future::pending().await };
+        let reconciling = async {
             members::drive_new_shard_until_active(&membership, &shard).await;
             members::run_raft_membership_reconciler(&membership, &shard).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = reconciling => {}
+            () = membership.scrubber.close_when_diverged(&shard) => {}
         }
-        std::future::pending().await
     };
     tokio::select! {
         biased;

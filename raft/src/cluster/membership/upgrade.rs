@@ -9,6 +9,8 @@
 //! The note is in the [identity](crate::node::directory::identity), which every build reads before it changes anything.
 //! It comes before the first byte that an earlier release cannot read; and it stays where the map is never told, for a
 //! leader that ended in between: then the next one does both again.
+//!
+//! While any node announces that it holds the upgrade, only an operator's request takes these steps.
 
 use std::io;
 
@@ -20,6 +22,7 @@ use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::timeout;
 
 use super::LocalMembershipReconciler;
+use crate::node::HELD_UPGRADE_SUFFIX;
 use crate::node::build_release;
 use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
@@ -27,6 +30,18 @@ use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
 impl LocalMembershipReconciler {
+    /// Returns the nodes that keep the cluster from using a release that they run.
+    pub(crate) fn nodes_holding_upgrade(&self, map: &ClusterMap) -> Vec<NodeId> {
+        let holds = |node: &NodeId| {
+            if *node == self.ctx.node_id() {
+                return self.ctx.directory.is_holding_upgrade();
+            }
+            let announced = self.ctx.transport().peer(*node).and_then(|peer| peer.announcement());
+            announced.is_some_and(|it| it.build.ends_with(HELD_UPGRADE_SUFFIX))
+        };
+        map.nodes().keys().copied().filter(holds).collect()
+    }
+
     /// Returns the release to raise the map to, once every node runs it and has recorded that.
     pub(super) async fn pin_next_release_on_all_nodes(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
         let release = self.lowest_running_release(map).filter(|release| map.release() < *release)?;
@@ -41,7 +56,7 @@ impl LocalMembershipReconciler {
     }
 
     /// Returns the release that every node of the map runs at least, if all are connected.
-    fn lowest_running_release(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
+    pub(super) fn lowest_running_release(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
         let release = |node: &NodeId| {
             if *node == self.ctx.node_id() {
                 return Some(build_release());

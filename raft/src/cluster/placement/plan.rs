@@ -68,7 +68,10 @@ pub(crate) fn plan_request(
     }
     let is_drain = matches!(request, MembershipRequest::Drain { .. });
     let unled = if is_drain { shards_without_eligible_leader(&after, &cluster_state) } else { Vec::new() };
-    let (mut changes, stuck) = run_policy_to_completion(after, &cluster_state);
+    let (mut changes, mut stuck) = run_policy_to_completion(after, &cluster_state);
+    if let MembershipRequest::SetReplicas { count } = request {
+        stuck.extend(shards_left_with_other_count(map, &changes, usize::from(*count)));
+    }
     let blocked = stuck.into_iter().chain(unled);
     let blocked = blocked.map(|BlockedReplicaMove { shard, why, needs_another_node }| PlacementBlockingShard {
         shard,
@@ -85,28 +88,49 @@ pub(crate) fn plan_request(
             let (_, before) = run_policy_to_completion(map.clone(), &cluster_state);
             blocked.filter(|it| !before.iter().any(|stuck| stuck.shard == it.shard)).collect()
         }
-        MembershipRequest::Remove { .. } | MembershipRequest::Drain { .. } => blocked.collect(),
+        MembershipRequest::Remove { .. } | MembershipRequest::Drain { .. } | MembershipRequest::SetReplicas { .. } => {
+            blocked.collect()
+        }
     };
     if is_drain {
         // It moves nothing by itself: what others have asked for is no news of it.
         let (to_come, _) = remaining_changes(map, &cluster_state);
         changes.retain(|change| !to_come.contains(change));
     }
-    let warnings = match request {
-        MembershipRequest::Drain { node } => quorum_warnings_if_node_stops(map, *node, &cluster_state),
-        MembershipRequest::Add { .. } | MembershipRequest::Replace { .. } | MembershipRequest::Remove { .. }
-            if map.is_paused() =>
-        {
-            vec!["placement is paused: no replica moves until it is resumed".into()]
-        }
+    Some(PlacementPlan {
+        map_version: map.version(),
+        changes,
+        blocked,
+        warnings: warnings_for(map, request, &cluster_state),
+    })
+}
+
+fn warnings_for(map: &ClusterMap, request: &MembershipRequest, cluster_state: &NodeHealthAndShardSizes) -> Vec<String> {
+    match request {
+        MembershipRequest::Drain { node } => quorum_warnings_if_node_stops(map, *node, cluster_state),
         MembershipRequest::Add { .. }
         | MembershipRequest::Replace { .. }
         | MembershipRequest::Remove { .. }
-        | MembershipRequest::Undrain { .. }
-        | MembershipRequest::Pause
-        | MembershipRequest::Resume => Vec::new(),
+        | MembershipRequest::SetReplicas { .. } => {
+            Vec::from_iter(map.is_paused().then(|| "placement is paused: no replica moves until it is resumed".into()))
+        }
+        MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume => Vec::new(),
+    }
+}
+
+fn shards_left_with_other_count(
+    map: &ClusterMap,
+    changes: &[PlannedReplicaMove],
+    count: usize,
+) -> Vec<BlockedReplicaMove> {
+    let final_count = |shard: ShardId| {
+        let begun = map.pending_changes().get(&shard).filter(|change| !change.is_rolling_back);
+        let now = begun.map_or(&map.shards()[&shard].replicas, |change| &change.replicas).len();
+        changes.iter().rfind(|change| change.shard == shard).map_or(now, |change| change.to.len())
     };
-    Some(PlacementPlan { map_version: map.version(), changes, blocked, warnings })
+    let why = format!("it needs {count} nodes that are reachable, are not drained, and have room on their disks");
+    let left = map.shards().keys().filter(|shard| **shard != ShardId::META && final_count(**shard) != count);
+    left.map(|shard| BlockedReplicaMove { shard: *shard, why: why.clone(), needs_another_node: true }).collect()
 }
 
 /// Warns of current or imminent loss of redundancy if a node is stopped.

@@ -5,7 +5,7 @@
 //!
 //! 1. The meta shard has 5 voters, or 3 where there are fewer than 5 nodes.
 //! 2. Replicas leave nodes that leave: to the heir, if there is one.
-//! 3. Every shard has at least 3 replicas.
+//! 3. Every shard has as many replicas as the map asks for, or the greatest odd number that the nodes allow.
 //! 4. No shard has two replicas in one zone while another zone has a node without one.
 //! 5. No node has two replicas more than another.
 //! 6. No node is to lead two shards more than another.
@@ -85,10 +85,17 @@ pub(crate) fn next_placement_step(
     let mut decision = view.adjust_meta_voters(&mut blocked);
     decision = decision.or_else(|| view.evacuate_leaving_nodes(&mut blocked));
     decision = decision.or_else(|| view.add_missing_replicas());
+    decision = decision.or_else(|| view.remove_surplus_replicas());
     decision = decision.or_else(|| view.spread_over_zones());
     decision = decision.or_else(|| view.balance_replicas());
     decision = decision.or_else(|| view.balance_preferred_leaders());
     PlacementDecisionAndBlockers { decision, blocked }
+}
+
+/// Whether every data shard has as many replicas as the map asks for.
+pub(crate) fn has_replica_count(map: &ClusterMap) -> bool {
+    let count = map.replica_count();
+    map.shards().iter().all(|(shard, record)| *shard == ShardId::META || record.replicas.len() == count)
 }
 
 /// Says why an active node stays short of replicas: its disk is full, or some do not run.
@@ -285,11 +292,30 @@ impl<'a> PlacementPlannerState<'a> {
     }
 
     fn add_missing_replicas(&self) -> Option<MembershipOperationStep> {
-        let few = self.data_shards_not_being_changed().filter(|(_, old)| old.len() < REPLICAS_MIN);
+        let odd_node_count = self.active_node_count().saturating_sub(1) | 1;
+        let wanted = self.map.replica_count().min(odd_node_count).max(REPLICAS_MIN);
+        let few = self.data_shards_not_being_changed().filter(|(_, old)| old.len() < wanted);
         few.into_iter().find_map(|(shard, old)| {
             let mut new = old.clone();
-            while new.len() < REPLICAS_MIN {
+            while new.len() < wanted {
                 new.push(self.best_target_node(shard, &new).filter(|to| self.can_start_move_to(*to))?);
+            }
+            self.place_if_safe(shard, old, new)
+        })
+    }
+
+    fn remove_surplus_replicas(&self) -> Option<MembershipOperationStep> {
+        let wanted = self.map.replica_count();
+        let many = self.data_shards_not_being_changed().filter(|(_, old)| wanted < old.len());
+        many.into_iter().find_map(|(shard, old)| {
+            let mut new = old.clone();
+            while wanted < new.len() {
+                // The preferred leader stays if nothing speaks against it.
+                let spare = *new.iter().max_by_key(|node| {
+                    let is_unfit = !self.eligible_targets().any(|fit| fit == **node);
+                    (is_unfit, self.count_in_same_zone(**node, &new), **node != old[0], self.replica_counts[*node])
+                })?;
+                new.retain(|node| *node != spare);
             }
             self.place_if_safe(shard, old, new)
         })

@@ -93,17 +93,24 @@ impl StatusMonitor {
         }
     }
 
-    pub(crate) fn warnings(&self) -> Vec<ClusterWarning> {
+    /// Returns the health of the members that have reported lately.
+    pub(crate) fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealthReport> {
         let table = self.ctx.routing_table();
         let mut nodes = self.peer_reports.recent_health();
         nodes.insert(self.ctx.node_id(), self.own_health());
         nodes.retain(|node, _| table.cluster_map().nodes().contains_key(node));
+        nodes
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<ClusterWarning> {
+        let (table, nodes) = (self.ctx.routing_table(), self.health_of_nodes());
         let records = table.cluster_map().shards().values().filter(|it| it.group.shard != ShardId::META);
         let hosts = records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect());
         warnings::find_warnings(&ClusterWarningInputs {
             policy: table.cluster_map().eviction_policy(),
             nodes,
             hosts: hosts.collect(),
+            is_restoring: table.cluster_map().restore().is_some_and(|restore| !restore.is_complete),
         })
     }
 

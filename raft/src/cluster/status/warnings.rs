@@ -27,11 +27,13 @@ pub(super) struct ClusterWarningInputs {
     pub(super) nodes: BTreeMap<NodeId, NodeHealthReport>,
     /// The sets of nodes that host a data shard together.
     pub(super) hosts: BTreeSet<Vec<NodeId>>,
+    pub(super) is_restoring: bool,
 }
 
 /// Returns all warnings, the most urgent first.
 pub(super) fn find_warnings(observed: &ClusterWarningInputs) -> Vec<ClusterWarning> {
     let checks = [
+        warn_restore_unfinished,
         warn_memory_full,
         warn_import_evicted,
         warn_uneven_memory_limits,
@@ -61,6 +63,15 @@ impl ClusterWarningInputs {
     fn is_eviction_enabled(&self) -> bool {
         self.policy != EvictionPolicy::NoEviction
     }
+}
+
+fn warn_restore_unfinished(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
+    observed.is_restoring.then(|| ClusterWarning {
+        code: "restore-unfinished",
+        nodes: Vec::new(),
+        message: "a restore has not finished, so keys, users and settings may be missing".to_owned(),
+        advice: "if it was interrupted, repeat `steadfast restore FILE`".to_owned(),
+    })
 }
 
 fn warn_memory_full(observed: &ClusterWarningInputs) -> Option<ClusterWarning> {
@@ -150,7 +161,12 @@ mod tests {
     /// Nodes 1 to 3, which host all shards.
     fn three_node_inputs(policy: EvictionPolicy, nodes: [NodeHealthReport; 3]) -> ClusterWarningInputs {
         let ids = [1, 2, 3].map(NodeId);
-        ClusterWarningInputs { policy, nodes: ids.into_iter().zip(nodes).collect(), hosts: [ids.into()].into() }
+        ClusterWarningInputs {
+            policy,
+            nodes: ids.into_iter().zip(nodes).collect(),
+            hosts: [ids.into()].into(),
+            is_restoring: false,
+        }
     }
 
     fn warning_texts(observed: &ClusterWarningInputs) -> Vec<String> {

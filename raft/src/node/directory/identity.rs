@@ -186,6 +186,10 @@ impl DataDirIdentityFile {
         self.persist_and_replace(IdentityFileContents { required_release: needed, ..self.contents.clone() })
     }
 
+    pub(crate) fn required_release(&self) -> ReleaseVersion {
+        self.contents.required_release
+    }
+
     pub(crate) fn directory_id(&self) -> DirectoryId {
         self.contents.directory
     }

@@ -25,6 +25,7 @@ use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ReleaseVersion, WalS
 use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, NewOrExistingIdentity};
 use self::peer_history::PersistedPeerBoots;
 use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
+use crate::node::{HELD_UPGRADE_SUFFIX, build_release};
 use crate::sys::clock::Clock;
 use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full_or_out_of_fds};
 use crate::sys::net::PeerAddress;
@@ -37,9 +38,12 @@ use crate::wal::{self, Wal, WalConfig, WalDirectoryAndIdentity, WalOpenMode, Wal
 pub(crate) mod atomic_file;
 pub mod identity;
 pub mod peer_history;
+pub mod recovered;
 mod reserve;
 pub mod stopped;
 
+/// Holds the files of a recovered cluster until they are in their places.
+const RECOVERED_DIRECTORY: &str = "recovered";
 /// It is saved only if it changed.
 const PEER_HISTORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,6 +55,7 @@ pub(crate) struct DataDirectory {
     peer: PeerAddress,
     http: String,
     zone: String,
+    holds_upgrade: bool,
     /// The lease this process grants a leader with each accepted message.
     lease: Duration,
     identity: Mutex<DataDirIdentityFile>,
@@ -73,6 +78,12 @@ pub(crate) fn open_data_directory(
     let path = &config.data;
     let disk = &seams.disk;
     let lock = lock_directory(&**disk, path)?;
+    if disk.list(path).is_ok_and(|names| names.iter().any(|name| name.ends_with(RECOVERED_DIRECTORY))) {
+        let path = path.display();
+        return Err(NodeStartError(format!(
+            "a recovery was interrupted; finish it: steadfast cluster recover --data {path}"
+        )));
+    }
     let (identity, wal, writer) = open_identity_and_wal(config, disk, &mut random)?;
     reserve::grow_reserve(&**disk, path, reserve::IDENTITY_BYTES)
         .map_err(|error| directory_io_error(path, "its reserve", &error))?;
@@ -85,6 +96,7 @@ pub(crate) fn open_data_directory(
         peer: config.peer_advertise.clone(),
         http: config.http_advertise.clone(),
         zone: config.zone.clone().unwrap_or_default(),
+        holds_upgrade: config.settings.holds_upgrade,
         lease: config.settings.election_max,
         node: AtomicU32::new(node_id_or_zero(&identity)),
         identity: Mutex::new(identity),
@@ -230,6 +242,12 @@ impl DataDirectory {
         self.run_disk_write(noting).await
     }
 
+    /// Whether an earlier release can still read it, and the operator wants to keep it so.
+    pub(crate) fn is_holding_upgrade(&self) -> bool {
+        let identity = self.lock_identity();
+        self.holds_upgrade && identity.member().is_some() && identity.required_release() < build_release()
+    }
+
     /// Returns the longest lease that a leader may hold from this or an earlier start.
     pub(crate) fn longest_lease(&self) -> Duration {
         self.lock_identity().longest_lease()
@@ -259,6 +277,7 @@ impl DataDirectory {
     }
 
     pub(crate) fn handshake_info(&self) -> HandshakeInfo {
+        let suffix = if self.is_holding_upgrade() { HELD_UPGRADE_SUFFIX } else { "" };
         let identity = self.lock_identity();
         HandshakeInfo {
             member: identity.member(),
@@ -270,7 +289,7 @@ impl DataDirectory {
             peer: self.peer.clone(),
             http: self.http.clone(),
             zone: self.zone.clone(),
-            build: BUILD_VERSION.to_owned(),
+            build: format!("{BUILD_VERSION}{suffix}"),
         }
     }
 

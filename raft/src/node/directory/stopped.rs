@@ -35,11 +35,7 @@ impl OfflineDataDirectory {
             Ok(lock) => Some(lock),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(NodeStartError(format!(
-                    "a node is running on {}; stop it first, or export online: steadfast export \
-                     without --data",
-                    path.display()
-                )));
+                return Err(NodeStartError(format!("a node is running on {}; stop it first", path.display())));
             }
             Err(error) => return Err(directory_io_error(path, "its lock", &error)),
         };
@@ -93,13 +89,16 @@ impl OfflineDataDirectory {
 
 type LogExtent = (Option<LogPosition>, Option<LogPosition>);
 
-/// Returns each shard's group, and the node with its most advanced replica.
+/// Returns each shard's group, and the node with its most advanced replica: by its last entry if `all`, else by its last
+/// committed one.
 pub fn most_advanced_replicas(
     nodes: &[OfflineDataDirectory],
+    all: bool,
 ) -> Result<BTreeMap<ShardId, (GroupId, &OfflineDataDirectory)>, NodeStartError> {
     let mut best: BTreeMap<ShardId, (GroupId, LogExtent, &OfflineDataDirectory)> = BTreeMap::new();
     for node in nodes {
-        for (group, reach) in node.committed_and_last_positions()? {
+        for (group, (committed, last)) in node.committed_and_last_positions()? {
+            let reach = if all { (last.max(committed), committed) } else { (committed, last) };
             let before = best.get(&group.shard).map(|(group, reach, _)| (*group, *reach));
             if before < Some((group, reach)) {
                 best.insert(group.shard, (group, reach, node));

@@ -246,6 +246,11 @@ impl LocalReplicas {
         self.set_replica(shard.group().shard, None);
     }
 
+    pub(crate) async fn close_for_rebuild(&self, shard: &Shard) {
+        self.lock_unopened().insert(shard.group().shard, "differed from the majority, and is being rebuilt".into());
+        self.close(shard).await;
+    }
+
     fn lock_unopened(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
         self.absent.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -375,6 +375,7 @@ where
         | PeerRequestKind::Script
         | PeerRequestKind::Cursor
         | PeerRequestKind::View
+        | PeerRequestKind::StateHash
         | PeerRequestKind::Claim
         | PeerRequestKind::Release
         | PeerRequestKind::InitializeGroup => {

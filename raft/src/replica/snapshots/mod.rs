@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use openraft::storage::Snapshot;
 use steadfast_codec::types::{GroupId, LogPosition};
+use steadfast_codec::types::{LeaderTerm, ReplicaId};
 use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, ValueWithCodec, limits};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
@@ -31,6 +32,7 @@ use self::snapshot_data::SnapshotData;
 use super::content::{AppliedMembership, AppliedReplicaState};
 use super::rpc::snapshot_meta;
 use super::types::OpenraftTypeConfig;
+use super::types::to_raft_log_id;
 use crate::mutant::Mutant;
 use crate::replica::rpc::RaftWireFormat;
 use crate::snapshot::{
@@ -156,6 +158,48 @@ impl ShardSnapshots {
         }
         self.log.raise_retention_floor(newest).await.map_err(io::Error::from)?;
         Ok(self.remove_below(newest).await?)
+    }
+
+    /// Reads all snapshots, and removes those that are damaged.
+    pub(crate) async fn remove_damaged(&self) -> io::Result<Vec<SnapshotError>> {
+        let _turn = self.write_lock.lock().await;
+        let mut damaged = Vec::new();
+        // The newest comes last, since the log notes the size of the last one verified.
+        for position in self.list().await?.into_iter().rev() {
+            match self.verify(position).await {
+                Ok(()) => {}
+                Err(SnapshotError::Io(error)) => return Err(error),
+                Err(error @ SnapshotError::Damaged { .. }) => {
+                    self.remove(position).await?;
+                    damaged.push(error);
+                }
+            }
+        }
+        Ok(damaged)
+    }
+
+    /// For a replica that has stopped. It then opens from its log, or from a peer's snapshot.
+    pub(crate) async fn remove_all(&self) -> io::Result<()> {
+        let _turn = self.write_lock.lock().await;
+        for position in self.list().await? {
+            self.remove(position).await?;
+        }
+        Ok(())
+    }
+
+    /// Saves the first snapshot of a group whose only member is `me`, and whose log is empty.
+    pub(crate) fn save_for_sole_member(
+        store: &dyn SnapshotStore,
+        (group, me): (GroupId, ReplicaId),
+        state: ShardStateMachine,
+    ) -> Result<(), SnapshotError> {
+        // In the term before the first election.
+        let position = LogPosition { term: LeaderTerm { number: 0, leader: me }, index: 1 };
+        let members = openraft::Membership::new_with_defaults(vec![[me.0].into()], []);
+        let membership = AppliedMembership::new(Some(to_raft_log_id(position)), members);
+        let content = AppliedReplicaState { state, position: Some(position), membership };
+        write_and_report_if_verified(store, group, position, &content)?;
+        snapshot::verify_snapshot(&mut *store.open_reader(group, position)?)
     }
 
     async fn verify(&self, position: LogPosition) -> Result<(), SnapshotError> {

@@ -59,6 +59,7 @@ pub(crate) async fn run_coordinator(router: Arc<RequestRouter>) {
             None => queue.wait_until_not_empty().await,
         }
         queue.pacer.linger_for_expected_writes().await;
+        let _turn = queue.turn.lock().await;
         coordinator.run_batch(queue.take_batch()).await;
     }
 }

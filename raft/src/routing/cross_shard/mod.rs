@@ -25,6 +25,7 @@
 //! 3. Timeouts only abort. A batch that was aborted runs again from the start.
 
 pub(crate) mod commit;
+pub(super) mod cut;
 pub(super) mod participant;
 pub(crate) mod queue;
 pub(crate) mod recovery;

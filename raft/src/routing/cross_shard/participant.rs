@@ -1,7 +1,7 @@
 //! What a coordinator asks of a shard's leader.
 
 use bytes::Bytes;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{LeaderTerm, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::reply::LogCommandResult;
@@ -48,6 +48,10 @@ pub(super) enum ParticipantStep {
     Log(TwoPhaseStep),
     /// Succeeds once the shard could take part.
     Probe,
+    /// Ends a hold as a release that confirms does, and keeps the state for a backup.
+    Keep {
+        token: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +71,7 @@ layout!(enum ParticipantStep, "step of a participant" {
     4 => Release { token, confirms },
     5 => Log(step),
     6 => Probe,
+    7 => Keep { token },
 });
 layout!(enum ParticipantReply, "reply of a participant" {
     1 => Held(ticket),
@@ -128,11 +133,11 @@ impl ShardRequest for ParticipantRequest {
             }
             ParticipantStep::Release { token, confirms } => {
                 let term = shard.close_stage(*token).map(|hold| hold.position.term);
-                !confirms
-                    || Mutant::UnconfirmedRelease.is_enabled()
-                    || term.is_some()
-                        && shard.linearizable_barrier(deadline).await.is_ok()
-                        && shard.leader_position().map(|position| position.term) == term
+                !confirms || Mutant::UnconfirmedRelease.is_enabled() || still_leads_in(shard, term, deadline).await
+            }
+            ParticipantStep::Keep { token } => {
+                let term = shard.keep_state_and_close_stage(*token).map(|hold| hold.position.term);
+                still_leads_in(shard, term, deadline).await
             }
             ParticipantStep::Log(step) => {
                 let applied = router.propose(shard, LogCommand::TwoPhase(step.clone()), None, deadline).await?;
@@ -159,4 +164,10 @@ impl ShardRequest for ParticipantRequest {
         expect_tag(tag, response_tag::PARTICIPANT)?;
         input.read()
     }
+}
+
+async fn still_leads_in(shard: &Shard, term: Option<LeaderTerm>, deadline: Instant) -> bool {
+    term.is_some()
+        && shard.linearizable_barrier(deadline).await.is_ok()
+        && shard.leader_position().map(|position| position.term) == term
 }

@@ -31,6 +31,8 @@ pub(crate) struct CoordinatorQueue {
     pub(super) pacer: ProposalPacer,
     /// Shards that did not grant a hold. Requests for them wait outside the batches.
     unavailable: Mutex<BTreeSet<ShardId>>,
+    /// Held by a batch or a cut. If both held shards at once, each would wait for the other.
+    pub(super) turn: tokio::sync::Mutex<()>,
     /// Held while slow scripts are tried.
     pub(super) trial: tokio::sync::Mutex<()>,
     pub(crate) stats: CrossShardStats,
@@ -70,6 +72,7 @@ impl Default for CoordinatorQueue {
             arrived: Notify::new(),
             pacer: ProposalPacer::new(BATCH_WAIT_MAX, limits::BUSY_REQUESTS_MIN),
             unavailable: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
             trial: tokio::sync::Mutex::default(),
             stats: CrossShardStats::default(),
         }

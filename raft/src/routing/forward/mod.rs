@@ -64,6 +64,7 @@ pub(super) mod request_tag {
     pub(crate) const OUTCOME: u8 = 17;
     pub(crate) const LEADER: u8 = 18;
     pub(crate) const PARTICIPANT: u8 = 19;
+    pub(crate) const CUT: u8 = 20;
 }
 
 pub(super) mod response_tag {
@@ -80,6 +81,7 @@ pub(super) mod response_tag {
     pub(crate) const OUTCOME: u8 = 17;
     pub(crate) const LEADER: u8 = 18;
     pub(crate) const PARTICIPANT: u8 = 19;
+    pub(crate) const CUT: u8 = 20;
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {

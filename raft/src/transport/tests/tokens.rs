@@ -21,7 +21,7 @@ fn token_must_be_header_safe_and_long_enough() {
     assert_eq!(ClusterToken::new(b""), length(0));
     assert_eq!(ClusterToken::new(b"0123456789abcde"), length(15));
     assert_eq!(ClusterToken::new(&[b'x'; 1_025]), length(1_025));
-    for bad in ["0123456789abcde f", "0123456789abcdef\u{e9}", "0123456789\nabcdef"] {
+    for bad in ["0123456789abcde f", "0123456789abcdef\u{e9}", "0123456789\rabcdef"] {
         assert_eq!(ClusterToken::new(bad.as_bytes()), Err(token::InvalidTokenError::InvalidByte), "{bad:?}");
     }
     let secret = test_token(ONE);

@@ -21,7 +21,14 @@ impl WriteRequest {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let tested = self.conditions.iter().map(|condition| condition.key.as_bytes());
         let sessions = self.modifiers().needs_sessions().then(|| session::routing_key().as_bytes());
-        tested.chain(self.all_commands().flat_map(KeyCommand::keys)).chain(sessions)
+        let record = self.modifiers().idempotency.map(|_| self.record_key());
+        tested.chain(self.all_commands().flat_map(KeyCommand::keys)).chain(sessions).chain(record)
+    }
+
+    /// Returns the key whose shard has its idempotency record. It is not a watched one, since a repeat may watch others.
+    pub(crate) fn record_key(&self) -> &[u8] {
+        let tested = self.conditions.iter().filter(|_| self.batch_options().is_none()).map(|it| it.key.as_bytes());
+        self.all_commands().flat_map(KeyCommand::keys).chain(tested).next().unwrap_or_default()
     }
 
     /// Returns the keys that it names and may change.

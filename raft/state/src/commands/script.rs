@@ -68,8 +68,6 @@ pub const FCALL: CommandSpec =
 pub const FCALL_RO: CommandSpec =
     script_command_spec("FCALL_RO", FCALL_SYNOPSIS, "Calls a function with the no-writes flag.");
 
-/// Redis's error for an unknown script hash. Clients then send the source.
-pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
 /// Its error for a request to kill a script: each ends by itself, soon.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 

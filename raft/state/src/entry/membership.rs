@@ -33,6 +33,10 @@ pub enum MembershipRequest {
     },
     Pause,
     Resume,
+    /// Gives each data shard this many replicas. Since 0.3.
+    SetReplicas {
+        count: u16,
+    },
 }
 
 /// A change of the map that is valid for only one version of it.

@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::{ClusterId, GroupId, NodeId, ReleaseVersion, ReplicaId, ShardId, Slot, SlotMapEpoch};
+use steadfast_codec::types::{
+    ClusterId, GroupId, LogTime, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot, SlotMapEpoch,
+};
 
 use super::access::UserDirectory;
 use super::eviction::EvictionPolicy;
@@ -24,7 +26,10 @@ pub enum MetaCommand {
         epoch: SlotMapEpoch,
     },
     /// Records a node's current addresses. Ignored if the node is unknown.
-    Announce { node: NodeId, addresses: PeerAndHttpAddresses },
+    Announce {
+        node: NodeId,
+        addresses: PeerAndHttpAddresses,
+    },
     /// Records a node's zone. Ignored if the node is unknown.
     SetZone {
         node: NodeId,
@@ -32,7 +37,9 @@ pub enum MetaCommand {
         zone: String,
     },
     /// Records that a new node has joined. Ignored unless it is joining.
-    Joined { node: NodeId },
+    Joined {
+        node: NodeId,
+    },
     /// Records that a shard's membership change has completed, or was rolled back for good. Ignored unless that change
     /// is pending.
     MembershipChanged {
@@ -59,6 +66,21 @@ pub enum MetaCommand {
         at: SlotMapEpoch,
         decision: Box<MembershipOperationStep>,
     },
+    /// Records that a backup of this instant was stored. Ignored unless it is the latest. Since 0.3, as are the next.
+    BackupStored(LogTime),
+    Restore(RestoreRecord),
+    /// Makes a data shard's next revision greater than this one. It leaves the map unchanged.
+    RaiseRevision(Revision),
+    /// Has the replicas of any shard compare their states after this entry. It changes nothing.
+    CompareStates,
+}
+
+/// The backup that was last restored into a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestoreRecord {
+    /// The checksum of its file.
+    pub backup: u64,
+    pub is_complete: bool,
 }
 
 /// The first map of a cluster. It says where everything is, rather than how to compute it: an

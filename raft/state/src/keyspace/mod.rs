@@ -399,7 +399,7 @@ impl Keyspace {
     }
 
     /// Removes whatever is stored under a sort key, and returns it.
-    fn remove(&mut self, sort_key: &[u8]) -> Option<StoredKeyValue> {
+    pub(crate) fn remove(&mut self, sort_key: &[u8]) -> Option<StoredKeyValue> {
         let removed = self.stored.remove(sort_key)?;
         self.drop_accounting_and_deadlines(&removed);
         if ReleaseVersion::V0_3 <= self.release {

@@ -1,6 +1,8 @@
 //! Changes to what a shard keeps beside its keys. They count as mutations, so that a commit across shards logs them, and
 //! notices that its fence may have been released.
 
+use steadfast_codec::types::Revision;
+
 use super::{AppliedKeyChanges, Keyspace};
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::session::{SessionCommand, SessionError, SessionResult};
@@ -14,6 +16,10 @@ impl Keyspace {
         let result = self.sessions.run(command, self.now, &mut changes.wakeups)?;
         self.applied.0 += u64::from(!command.operation.is_read_only());
         Ok(result)
+    }
+
+    pub(crate) fn raise_revision(&mut self, floor: Revision) {
+        self.applied = self.applied.max(floor);
     }
 
     pub(crate) fn put_coordinators_record(&mut self, record: &IdempotencyRecord) {

@@ -28,8 +28,8 @@
 //! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
-//! while an upload is staged, or after a commit across shards; version 9 once there has been a session, and while
-//! there are idempotency records.
+//! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a backup, a restore or a
+//! change of the replica count, and while there are idempotency records.
 //! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
@@ -90,7 +90,7 @@ impl ShardStateMachine {
         let is_latest = ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty();
         let sessions = &self.keyspace.sessions;
         let idempotency_records = self.keyspace.idempotency.encoded_records();
-        let version = if !sessions.is_unused() || 0 < idempotency_records.len() {
+        let version = if !sessions.is_unused() || 0 < idempotency_records.len() || self.meta.needs_version_9() {
             CONTENT_VERSION
         } else if is_latest || !self.two_phase.is_unused() {
             CONTENT_VERSION_TWO_PHASE

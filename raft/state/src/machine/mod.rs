@@ -52,6 +52,7 @@ pub mod content;
 mod cost;
 pub mod effects;
 pub mod meta;
+pub mod recovery;
 pub mod release;
 mod two_phase;
 mod uploads;
@@ -412,6 +413,9 @@ impl ShardStateMachine {
     }
 
     fn apply_meta_command(&mut self, command: &MetaCommand) -> LogCommandResult {
+        if let MetaCommand::RaiseRevision(floor) = command {
+            self.keyspace.raise_revision(*floor);
+        }
         let changed = self.meta.is_changed_by(command);
         if changed {
             let now = self.now();

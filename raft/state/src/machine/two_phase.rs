@@ -80,8 +80,9 @@ impl ShardStateMachine {
     pub fn is_blocked(&self, command: &LogCommand) -> bool {
         match command {
             LogCommand::Write(request) => self.is_write_blocked(request),
-            // The part's writes depend on both.
-            LogCommand::OwnSlots { .. } | LogCommand::Meta(MetaCommand::Namespaces(_)) => {
+            // The part's writes depend on these.
+            LogCommand::OwnSlots { .. }
+            | LogCommand::Meta(MetaCommand::Namespaces(_) | MetaCommand::RaiseRevision(_)) => {
                 self.prepared_part().is_some()
             }
             LogCommand::Meta(_) | LogCommand::TwoPhase(_) => false,
@@ -143,7 +144,7 @@ impl ShardStateMachine {
     /// # Panics
     ///
     /// If the writes do not repeat what the coordinator saw: other shards apply theirs, so it cannot be skipped.
-    fn finish_prepared_part(&mut self, is_committed: bool, changes: &mut AppliedKeyChanges) {
+    pub(super) fn finish_prepared_part(&mut self, is_committed: bool, changes: &mut AppliedKeyChanges) {
         let pieces = std::mem::take(&mut self.two_phase.writes);
         if is_committed {
             let mut writes = if let [only] = &pieces[..] { only.clone() } else { pieces.concat().into() };

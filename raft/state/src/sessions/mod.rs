@@ -62,6 +62,15 @@ impl SessionTable {
         self.records.has_keys().then(|| self.expired()).into_iter().flatten().filter(|id| self.has_keys(*id))
     }
 
+    pub fn ephemeral_keys(&self) -> impl Iterator<Item = EphemeralKey> {
+        self.records.sessions_from(SessionId(0)).flat_map(|session| self.records.keys_of(session.id))
+    }
+
+    /// Ends all sessions without touching their keys.
+    pub(crate) fn clear(&mut self) {
+        self.records = SessionRecords::default();
+    }
+
     pub(crate) fn check_fence(&self, Fence { lock, token }: &Fence) -> Result<(), SessionError> {
         self.records.claim(lock, *token).filter(|claim| claim.is_granted).map(drop).ok_or(SessionError::Fenced)
     }

@@ -14,6 +14,7 @@ mod namespaces;
 mod operations;
 mod properties;
 mod ranges;
+mod recovery;
 mod released;
 mod scripts;
 mod sessions;

@@ -268,6 +268,10 @@ impl ReferenceStateModel {
             | MetaCommand::Users(_)
             | MetaCommand::Libraries(_)
             | MetaCommand::Namespaces(_)
+            | MetaCommand::BackupStored(_)
+            | MetaCommand::Restore(_)
+            | MetaCommand::RaiseRevision(_)
+            | MetaCommand::CompareStates
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
             MetaCommand::Announce { node, addresses } => {
                 for (_, told) in self.nodes.iter_mut().filter(|(it, _)| it == node) {

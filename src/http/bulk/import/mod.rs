@@ -12,12 +12,12 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Database, Key, KeyError, NodeId};
-use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_codec::types::{Database, Key, KeyError, NodeId, ReleaseVersion, Slot};
+use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
@@ -41,6 +41,9 @@ const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjso
 
 /// How long a window waits for more lines: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
+const GROUP_KEYS_MAX: usize = 256;
+/// Of a key and its value, so that a group fits into an entry.
+const GROUPED_KEY_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(super) struct ImportFailure {
@@ -277,11 +280,10 @@ impl ImportJob<'_> {
     async fn write_window(&mut self, window: ImportLineBatch) -> Result<(), Box<Problem>> {
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
-        let writes = window.puts.into_values().map(|latest| async move {
-            let result = Box::pin(store_key(node, &latest, if_absent, deadline)).await;
-            (latest, result)
-        });
-        let mut writes: FuturesUnordered<_> = writes.collect();
+        let groups = group_by_shard(node, window.puts.into_values(), if_absent);
+        let writes: FuturesUnordered<_> =
+            groups.into_iter().map(|it| store_group(node, it, if_absent, deadline)).collect();
+        let mut writes = writes.flat_map(stream::iter);
         let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
         let mut last_done = 0;
         while let Some((latest, result)) = writes.next().await {
@@ -429,6 +431,64 @@ impl ImportWinningLineForKey {
     }
 }
 
+/// Groups the small strings of each shard, since one request costs far less than many. Other keys are alone.
+fn group_by_shard(
+    node: &Node,
+    keys: impl Iterator<Item = ImportWinningLineForKey>,
+    if_absent: bool,
+) -> Vec<Vec<ImportWinningLineForKey>> {
+    let (shard_of, may_group) = (node.slot_to_shard_fn(), !if_absent && ReleaseVersion::V0_3 <= node.cluster_release());
+    let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    for line in keys {
+        let key = line.put.key.as_bytes();
+        let is_small = matches!(&line.put.content, ImportContent::Value(it) if key.len() + it.as_bytes().len() <= GROUPED_KEY_BYTES_MAX);
+        let Some(shard) = shard_of(Slot::for_key_bytes(key)).filter(|_| may_group && is_small) else {
+            groups.push(vec![line]);
+            continue;
+        };
+        let group = open.entry(shard).or_default();
+        group.push(line);
+        if group.len() == GROUP_KEYS_MAX {
+            groups.push(std::mem::take(group));
+        }
+    }
+    groups.into_iter().chain(open.into_values()).collect()
+}
+
+/// Stores keys as one transaction. If that is refused, they are stored one by one, to learn which are at fault.
+async fn store_group(
+    node: &Node,
+    group: Vec<ImportWinningLineForKey>,
+    if_absent: bool,
+    deadline: Instant,
+) -> Vec<(ImportWinningLineForKey, Result<ImportLineOutcome, ImportStoreError>)> {
+    let now_ms = node.wall_ms();
+    let put = |ImportRecord { key, content, expiry }: &ImportRecord| {
+        let ImportContent::Value(value) = content else { return None };
+        Some(KeyCommand::Put { key: key.clone(), value: value.clone(), ttl: expiry.remaining_ttl(now_ms).ok()? })
+    };
+    let puts: Vec<_> = group.iter().filter_map(|line| put(&line.put)).collect();
+    if 1 < puts.len() {
+        let written = Box::pin(node.write(WriteRequest::transaction(Vec::new(), puts, Vec::new(), 0), deadline)).await;
+        if let Ok(ShardResponse { body: WriteResult::Executed { .. }, .. }) | Err(RequestError::Unknown(_)) = &written {
+            let result = |line: ImportWinningLineForKey| {
+                let result = match &written {
+                    _ if line.put.expiry.remaining_ttl(now_ms).is_err() => Ok(ImportLineOutcome::Expired),
+                    Ok(_) => Ok(ImportLineOutcome::Stored),
+                    Err(error) => Err(ImportStoreError::from_request_error(error, node, false)),
+                };
+                (line, result)
+            };
+            return group.into_iter().map(result).collect();
+        }
+    }
+    let store = async |line: ImportWinningLineForKey| {
+        let result = Box::pin(store_key(node, &line, if_absent, deadline)).await;
+        (line, result)
+    };
+    group.into_iter().map(store).collect::<FuturesUnordered<_>>().collect().await
+}
+
 async fn store_key(
     node: &Node,
     latest: &ImportWinningLineForKey,
@@ -470,7 +530,6 @@ async fn store_key(
 mod tests {
     use axum::body::Body;
     use bytes::Bytes;
-    use futures_util::stream;
     use steadfast_codec::types::{TtlMs, Value};
 
     use super::lines::ImportExpiry;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
+use steadfast_codec::types::Slot;
 
 use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget};
 use super::stage::StagedWrite;
@@ -52,9 +53,8 @@ impl CrossShardKeyspace {
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
     ) -> (Self, Result<RequestResult, Failure>) {
-        let Some((idempotency, slot)) = request.modifiers().idempotency.zip(request.slot()) else {
-            return self.run_or_undo(request, run);
-        };
+        let Some(idempotency) = request.modifiers().idempotency else { return self.run_or_undo(request, run) };
+        let slot = Slot::for_key_bytes(request.record_key());
         match self.find_record(slot, idempotency) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(record))) => return (self, Ok(Ok(record.result()))),

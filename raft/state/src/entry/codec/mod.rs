@@ -23,7 +23,7 @@ use steadfast_codec::{
 
 use super::eviction::EvictionLimitsAndReads;
 use super::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
-use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, ShardRecord};
 use super::{LogCommand, TimestampedLogCommands};
 
 mod request;
@@ -155,7 +155,12 @@ layout!(enum MetaCommand, "meta command" {
     10 => Users(users),
     11 => Libraries(libraries),
     12 => Namespaces(namespaces),
+    13 => BackupStored(taken_at),
+    14 => Restore(record),
+    15 => RaiseRevision(floor),
+    16 => CompareStates,
 });
+layout!(struct RestoreRecord { backup, is_complete });
 layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });
 layout!(struct PeerAndHttpAddresses { peer, http });
 layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });
@@ -176,5 +181,6 @@ layout!(enum MembershipRequest, "request" {
     5 => Undrain { node },
     6 => Pause,
     7 => Resume,
+    8 => SetReplicas { count },
 });
 layout!(struct PendingShardReplicaChange { number, is_rolling_back, replicas: REPLICAS });

@@ -14,6 +14,8 @@
 //!   policy of eviction u8
 //!   in version 6:
 //!   users | libraries | namespaces
+//!   in version 9:
+//!   option replicas u16 | option last backup u64 | option (restored backup u64 | is complete u8)
 //!
 //!   addresses, records, change, request, users, libraries, namespaces: as in entries
 //! ```
@@ -49,6 +51,13 @@ impl ClusterMap {
         if 6 <= content {
             (&self.users, &self.libraries, &self.namespaces).put(out);
         }
+        if 9 <= content {
+            (self.replica_count, self.last_backup_at, self.restore).put(out);
+        }
+    }
+
+    pub(crate) fn needs_version_9(&self) -> bool {
+        (self.replica_count, self.last_backup_at, self.restore) != (None, None, None)
     }
 
     /// Decodes what [`ClusterMap::put`] appended in a stream of this version, which is at least 2.
@@ -76,6 +85,9 @@ impl ClusterMap {
         }
         if 6 <= content {
             (meta.users, meta.libraries, meta.namespaces) = input.read()?;
+        }
+        if 9 <= content {
+            (meta.replica_count, meta.last_backup_at, meta.restore) = input.read()?;
         }
         Ok(meta)
     }

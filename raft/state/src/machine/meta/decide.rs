@@ -42,6 +42,7 @@ impl ClusterMap {
             MembershipRequest::Undrain { node } => phase(node) == Some(NodePhase::Draining),
             MembershipRequest::Pause => !self.paused,
             MembershipRequest::Resume => self.paused,
+            MembershipRequest::SetReplicas { count } => 0 < *count,
         }
     }
 
@@ -138,6 +139,10 @@ impl ClusterMap {
             }
             MembershipRequest::Resume => {
                 self.paused = false;
+                None
+            }
+            MembershipRequest::SetReplicas { count } => {
+                self.replica_count = Some(*count);
                 None
             }
         }

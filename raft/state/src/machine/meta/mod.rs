@@ -27,6 +27,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, SlotMapEpoch,
 };
@@ -35,7 +36,7 @@ use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
-use crate::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use crate::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, ShardRecord};
 use crate::entry::namespace::NamespaceTable;
 
 mod bytes;
@@ -58,6 +59,10 @@ pub struct ClusterMap {
     users: Arc<UserDirectory>,
     libraries: Arc<FunctionLibraries>,
     namespaces: Arc<NamespaceTable>,
+    /// `None`: as many as at bootstrap.
+    replica_count: Option<u16>,
+    last_backup_at: Option<LogTime>,
+    restore: Option<RestoreRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,6 +138,43 @@ impl ClusterMap {
         &self.namespaces
     }
 
+    /// Returns how many replicas each data shard should have, once there are enough nodes.
+    pub fn replica_count(&self) -> usize {
+        let data_shards = self.shards.values().filter(|record| record.group.shard != ShardId::META);
+        let at_bootstrap = || data_shards.map(|it| it.replicas.len()).fold(limits::REPLICAS_MIN as usize, usize::max);
+        self.replica_count.map_or_else(at_bootstrap, usize::from)
+    }
+
+    /// Returns the instant of the latest backup that was stored.
+    pub fn last_backup_at(&self) -> Option<LogTime> {
+        self.last_backup_at
+    }
+
+    pub fn restore(&self) -> Option<RestoreRecord> {
+        self.restore
+    }
+
+    /// Returns the map of a new cluster with the same shards and settings, all of them on `node`.
+    pub(super) fn for_sole_survivor(&self, cluster: ClusterId, node: NodeId) -> Option<Self> {
+        let record = NodeRecord { phase: NodePhase::Active, ..self.nodes.get(&node)?.clone() };
+        let mut shards = self.shards.clone();
+        for (shard, placed) in &mut shards {
+            let is_meta = *shard == ShardId::META;
+            placed.replicas =
+                vec![if is_meta { ReplicaId::in_meta_shard(node) } else { ReplicaId::new(node, record.counter) }];
+        }
+        Some(Self {
+            cluster,
+            nodes: [(node, record)].into(),
+            shards,
+            changes: BTreeMap::new(),
+            paused: false,
+            operations: BTreeMap::new(),
+            replica_count: u16::try_from(self.replica_count()).ok(),
+            ..self.clone()
+        })
+    }
+
     pub fn last_node_id(&self) -> NodeId {
         self.last_node
     }
@@ -204,6 +246,9 @@ impl ClusterMap {
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
             MetaCommand::Decide { at, decision } => *at == self.version && self.is_valid_decision(decision),
+            MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
+            MetaCommand::Restore(record) => self.restore != Some(*record),
+            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates => false,
         }
     }
 
@@ -241,6 +286,9 @@ impl ClusterMap {
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
             MetaCommand::Decide { decision, .. } => self.apply_decision(decision, now),
+            MetaCommand::BackupStored(taken_at) => self.last_backup_at = Some(*taken_at),
+            MetaCommand::Restore(record) => self.restore = Some(*record),
+            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates => {}
         }
     }
 

@@ -207,6 +207,7 @@ fn membership_v1_matches_golden_bytes() {
     begin(MembershipRequest::Undrain { node }, "05 00000002");
     begin(MembershipRequest::Pause, "06");
     begin(MembershipRequest::Resume, "07");
+    begin(MembershipRequest::SetReplicas { count: 5 }, "08 0005");
 }
 
 #[test]

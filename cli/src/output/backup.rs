@@ -1,0 +1,133 @@
+//! Prints what a backup holds, and what a recovery keeps.
+
+#![expect(missing_docs, reason = "most fields are plain names and counts")]
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::offline_export::{OfflineExportSummary, UnexportedShard};
+use super::style::TerminalStyle;
+use super::units::{format_size, format_utc};
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "snake_case", tag = "result")]
+pub enum BackupOutput {
+    /// `sources`: the replicas of stopped nodes that it was read from.
+    Taken {
+        backup: BackupDescription,
+        sources: Option<OfflineExportSummary>,
+    },
+    Checked {
+        backup: BackupDescription,
+    },
+    /// `left_out`: keys that have expired, or were ephemeral.
+    Restored {
+        backup: BackupDescription,
+        stored: u64,
+        left_out: u64,
+    },
+    RecoveryPlan {
+        cluster: String,
+        sources: OfflineExportSummary,
+    },
+    Recovered {
+        data: PathBuf,
+        former_files: PathBuf,
+    },
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct BackupDescription {
+    /// `None`: standard output.
+    pub file: Option<PathBuf>,
+    pub file_bytes: u64,
+    pub cluster: String,
+    pub release: String,
+    pub taken_at_ms: u64,
+    pub shards: usize,
+    pub keys: u64,
+    /// What they count against `memory_max`.
+    pub memory_bytes: u64,
+    pub users: usize,
+    pub namespaces: usize,
+    pub libraries: usize,
+    /// Whether the cluster then had only a part of another backup.
+    pub has_unfinished_restore: bool,
+}
+
+impl BackupOutput {
+    /// Returns it as text for people.
+    pub fn to_table(&self, style: TerminalStyle) -> String {
+        match self {
+            Self::Taken { backup, sources } => {
+                let sources = sources.iter().map(|it| format!("\n\n{}\n\n{}", it.to_table(style), it.describe_reach()));
+                format!(
+                    "backed up {} keys to {}\n{}{}",
+                    backup.keys,
+                    backup.name(),
+                    backup.details(),
+                    sources.collect::<String>()
+                )
+            }
+            Self::Checked { backup } => format!("{} is a whole backup\n{}", backup.name(), backup.details()),
+            Self::Restored { backup, stored, left_out } => {
+                let left_out =
+                    if *left_out == 0 { String::new() } else { format!("; {left_out} had expired or were ephemeral") };
+                format!("restored {stored} keys from {}{left_out}\n{}", backup.name(), backup.details())
+            }
+            Self::RecoveryPlan { cluster, sources } => {
+                let lost = sources.missing.iter().map(|UnexportedShard { shard, nodes }| {
+                    let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
+                    format!("\nALL KEYS OF s{shard} ARE LOST, unless you add the directory of {}", nodes.join(" or "))
+                });
+                format!(
+                    "cluster {cluster} would keep {} keys\n\n{}\n\n\
+                     Writes after each LAST WRITE are lost. UNCOMMITTED entries are kept, since they may have been \
+                     acknowledged.\nShards end at different moments, so a transaction across them may be kept in part.{}",
+                    sources.keys,
+                    sources.to_table(style),
+                    lost.collect::<String>()
+                )
+            }
+            Self::Recovered { data, former_files } => format!(
+                "{} is now the only node of a new cluster; its former files are in {}\n  \
+                 next   start it as before; start new nodes on empty directories, and add each: steadfast node add PEER_HOST:PORT",
+                data.display(),
+                former_files.display()
+            ),
+        }
+    }
+
+    pub(super) fn to_raw(&self) -> String {
+        match self {
+            Self::Taken { backup, .. } | Self::Checked { backup } => backup.keys.to_string(),
+            Self::Restored { stored, .. } => stored.to_string(),
+            Self::RecoveryPlan { cluster, .. } => cluster.clone(),
+            Self::Recovered { .. } => String::new(),
+        }
+    }
+}
+
+impl BackupDescription {
+    fn name(&self) -> String {
+        self.file.as_ref().map_or_else(|| "standard output".to_owned(), |file| file.display().to_string())
+    }
+
+    fn details(&self) -> String {
+        let Self { cluster, release, shards, keys, users, namespaces, libraries, .. } = self;
+        let warning = if self.has_unfinished_restore {
+            "\n  WARNING  it was taken during a restore that had not finished, so it may lack keys and users"
+        } else {
+            ""
+        };
+        format!(
+            "  taken    {} UTC, of cluster {cluster}, by release {release}\n  \
+             holds    keys: {keys}, shards: {shards}, users: {users}, namespaces: {namespaces}, libraries: {libraries}\n  \
+             size     {} in the file, {} in memory{warning}",
+            format_utc(self.taken_at_ms),
+            format_size(self.file_bytes),
+            format_size(self.memory_bytes)
+        )
+    }
+}

@@ -1,0 +1,226 @@
+//! The backup file: the [content stream](steadfast_state::machine::content) of each shard, compressed.
+//!
+//! ```text
+//!   file    "stdf-bak" | version u16 = 1 | header | (shard | content ...) ... | end
+//!   block   length u32 | tag u8 | fields | checksum u64
+//!
+//!   1 header    cluster u128 | release | taken at u64 | shards u32
+//!   2 shard     id u32 | keys u64 | bytes u64 | revision u64
+//!   3 content   length u32 | uncompressed length u32, little-endian | an LZ4 block
+//!   4 end
+//! ```
+//!
+//! A checksum is the xxh3-64 of a block's tag and fields, seeded with the one before. So the last covers the whole file,
+//! and identifies it. Shard 0 comes first, then the shard with the sessions, which names the ephemeral keys of the others.
+
+use bytes::{Buf, Bytes, BytesMut};
+use steadfast_codec::types::{ClusterId, LogTime, ReleaseVersion, Revision, ShardId, Slot};
+use steadfast_codec::{ByteSink, Decode, Encode, layout, limits};
+use steadfast_state::entry::session::routing_key;
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::meta::ClusterMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub(crate) mod cursor;
+#[cfg(test)]
+mod tests;
+
+const MAGIC: [u8; 8] = *b"stdf-bak";
+const VERSION: u16 = 1;
+const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u16>();
+const CHUNKS_PER_BLOCK: usize = 8;
+const CONTENT_BYTES_MAX: usize = CHUNKS_PER_BLOCK * limits::CHUNK_BYTES;
+/// Content that does not compress grows a little.
+const BLOCK_BYTES_MAX: usize = 2 * CONTENT_BYTES_MAX;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupBlock {
+    Header(BackupHeader),
+    Shard(BackedUpShard),
+    /// The next part of that shard, for [`decompress`].
+    Content(Bytes),
+    End,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupHeader {
+    pub cluster: ClusterId,
+    /// The first release that can read it.
+    pub release: ReleaseVersion,
+    pub taken_at: LogTime,
+    /// With shard 0.
+    pub shards: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackedUpShard {
+    pub shard: ShardId,
+    pub keys: u64,
+    /// What they count against `memory_max`.
+    pub bytes: u64,
+    pub revision: Revision,
+}
+
+layout!(enum BackupBlock, "block of a backup" { 1 => Header(header), 2 => Shard(shard), 3 => Content(bytes), 4 => End });
+layout!(struct BackupHeader { cluster, release, taken_at, shards });
+layout!(struct BackedUpShard { shard, keys, bytes, revision });
+
+impl BackedUpShard {
+    pub fn of(shard: ShardId, state: &ShardStateMachine) -> Self {
+        Self { shard, keys: state.key_count(), bytes: state.bytes(), revision: state.revision() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BackupFileError {
+    #[error("it is not a backup")]
+    NotABackup,
+    #[error("it was written by a later release ({0}), and this is {latest}", latest = ReleaseVersion::LATEST)]
+    TooNew(String),
+    #[error("it is damaged after byte {offset}")]
+    Damaged { offset: u64 },
+    #[error("it is truncated after byte {offset}")]
+    Truncated { offset: u64 },
+}
+
+/// Returns all shards in the order of a backup.
+pub fn shards_in_order(map: &ClusterMap) -> Vec<ShardId> {
+    let slot = Slot::for_key_bytes(routing_key().as_bytes());
+    let mut shards: Vec<_> = map.shards().iter().collect();
+    shards.sort_by_key(|(shard, record)| (**shard != ShardId::META, !record.slots.iter().any(|it| it.contains(&slot))));
+    shards.into_iter().map(|(shard, _)| *shard).collect()
+}
+
+/// Returns the fields of a shard's [`BackupBlock::Content`]s.
+pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
+    let (mut chunks, mut content) = (state.snapshot_chunks(), Vec::new());
+    std::iter::from_fn(move || {
+        content.clear();
+        chunks.by_ref().take(CHUNKS_PER_BLOCK).for_each(|chunk| content.extend_from_slice(&chunk));
+        (!content.is_empty()).then(|| lz4_flex::block::compress_prepend_size(&content).into())
+    })
+}
+
+/// `None`: it is not what [`compress`] returns.
+pub fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
+    let (len, block) = lz4_flex::block::uncompressed_size(compressed).ok()?;
+    (len <= CONTENT_BYTES_MAX).then(|| lz4_flex::block::decompress(block, len).ok())?
+}
+
+#[derive(Debug, Default)]
+pub struct BackupEncoder {
+    checksum: u64,
+}
+
+impl BackupEncoder {
+    /// Returns the next bytes of the file.
+    pub fn encode(&mut self, block: &BackupBlock) -> Bytes {
+        let mut out = BytesMut::with_capacity(block.encoded_len() + 32);
+        if let BackupBlock::Header(_) = block {
+            out.put_raw(&MAGIC);
+            VERSION.put(&mut out);
+        }
+        out.put_len32(block.encoded_len());
+        let start = out.len();
+        block.put(&mut out);
+        self.checksum = xxh3_64_with_seed(&out[start..], self.checksum);
+        self.checksum.put(&mut out);
+        out.freeze()
+    }
+}
+
+/// Checks a file as its bytes arrive, with a block's worth of memory.
+#[derive(Debug, Default)]
+pub struct BackupDecoder {
+    buffer: BytesMut,
+    has_ended: bool,
+    seen: BackupSummary,
+}
+
+/// What the blocks so far have said.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSummary {
+    pub header: BackupHeader,
+    pub shards: Vec<BackedUpShard>,
+    pub file_bytes: u64,
+    pub checksum: u64,
+}
+
+impl BackupDecoder {
+    pub fn feed(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    pub fn seen(&self) -> &BackupSummary {
+        &self.seen
+    }
+
+    /// `None`: it needs more bytes.
+    pub fn next_block(&mut self) -> Result<Option<BackupBlock>, BackupFileError> {
+        if self.seen.file_bytes == 0 && !self.skip_preamble()? {
+            return Ok(None);
+        }
+        let damaged = BackupFileError::Damaged { offset: self.seen.file_bytes };
+        let Some(len) = self.buffer.first_chunk().map(|len| u32::from_be_bytes(*len) as usize) else { return Ok(None) };
+        if self.has_ended || BLOCK_BYTES_MAX < len {
+            return Err(damaged);
+        }
+        let framed_len = size_of::<u32>() + len + size_of::<u64>();
+        if self.buffer.len() < framed_len {
+            return Ok(None);
+        }
+        self.buffer.advance(size_of::<u32>());
+        let encoded = self.buffer.split_to(len).freeze();
+        self.seen.checksum = xxh3_64_with_seed(&encoded, self.seen.checksum);
+        let is_intact = self.buffer.get_u64() == self.seen.checksum;
+        let block =
+            BackupBlock::from_bytes(encoded).ok().filter(|it| is_intact && self.may_follow(it)).ok_or(damaged)?;
+        self.seen.file_bytes += framed_len as u64;
+        match &block {
+            BackupBlock::Header(header) if ReleaseVersion::LATEST < header.release => {
+                return Err(BackupFileError::TooNew(header.release.to_string()));
+            }
+            BackupBlock::Header(header) => self.seen.header = *header,
+            BackupBlock::Shard(shard) => self.seen.shards.push(*shard),
+            BackupBlock::Content(_) => {}
+            BackupBlock::End => self.has_ended = true,
+        }
+        Ok(Some(block))
+    }
+
+    /// Call it once [`Self::next_block`] has returned all blocks.
+    pub fn finish(self) -> Result<BackupSummary, BackupFileError> {
+        let offset = self.seen.file_bytes;
+        match (self.has_ended, self.buffer.len()) {
+            (true, 0) => Ok(self.seen),
+            (true, _) => Err(BackupFileError::Damaged { offset }),
+            (false, left) => Err(BackupFileError::Truncated { offset: offset + left as u64 }),
+        }
+    }
+
+    /// Returns whether all of it had arrived.
+    fn skip_preamble(&mut self) -> Result<bool, BackupFileError> {
+        if self.buffer.iter().zip(MAGIC).any(|(found, expected)| *found != expected) {
+            return Err(BackupFileError::NotABackup);
+        }
+        if self.buffer.len() < PREAMBLE_BYTES {
+            return Ok(false);
+        }
+        self.buffer.advance(MAGIC.len());
+        self.seen.file_bytes = PREAMBLE_BYTES as u64;
+        match self.buffer.get_u16() {
+            VERSION => Ok(true),
+            version => Err(BackupFileError::TooNew(format!("format {version}"))),
+        }
+    }
+
+    fn may_follow(&self, block: &BackupBlock) -> bool {
+        let (expected, found) = (self.seen.header.shards as usize, self.seen.shards.len());
+        match block {
+            BackupBlock::Header(header) => expected == 0 && (1..=limits::SHARDS_MAX + 1).contains(&header.shards),
+            BackupBlock::Shard(shard) => found < expected && (shard.shard == ShardId::META) == (found == 0),
+            BackupBlock::Content(_) => 0 < found,
+            BackupBlock::End => 0 < found && found == expected,
+        }
+    }
+}

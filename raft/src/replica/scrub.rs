@@ -1,0 +1,105 @@
+//! Checks of one replica: of its state against those of its peers, and of its snapshots against their checksums.
+//!
+//! ```text
+//!   request   version u8 = 1 | log position
+//!   answer    option hash u128
+//! ```
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
+use steadfast_codec::{Decode, Encode};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Shard;
+use crate::snapshot::SnapshotError;
+use crate::transport::PeerTransport;
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+
+const VERSION: u8 = 1;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long peers may take to reach an entry and to hash their states.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StateComparison {
+    /// A majority of the voters has the same state.
+    Agrees,
+    /// A majority has another.
+    Diverged,
+    /// States differ, and none is known to be a majority's.
+    NoMajority,
+    /// Too few have answered.
+    Unknown,
+}
+
+impl Shard {
+    /// Waits for an entry that asks for it, and compares the state after that with those of the voters.
+    pub(crate) async fn compare_next_state(
+        &self,
+        transport: &PeerTransport,
+    ) -> io::Result<(LogPosition, StateComparison)> {
+        let hashes = &self.inner.replica.hashes;
+        let content = hashes.next_unhashed().await;
+        let position = content.position.expect("an entry was applied");
+        let voters: Vec<NodeId> = content.membership.voter_ids().map(|id| ReplicaId(id).node()).collect();
+        let hash = move || Ok::<_, io::Error>(content.state.content_hash());
+        let own = self.inner.replica.blocking_thread().run(hash).await?;
+        hashes.record(position, own);
+        let (me, deadline) = (self.replica_id().node(), Instant::now() + COMPARE_TIMEOUT);
+        let mut known = BTreeMap::from_iter(voters.contains(&me).then_some((me, own)));
+        loop {
+            for node in &voters {
+                if !known.contains_key(node)
+                    && let Some(hash) = self.ask_for_hash(transport, *node, position).await
+                {
+                    known.insert(*node, hash);
+                }
+            }
+            let is_majority = |hash: &&u128| voters.len() / 2 < known.values().filter(|other| other == hash).count();
+            let is_over = known.len() == voters.len() || hashes.has_unhashed() || deadline <= Instant::now();
+            let comparison = match known.values().find(is_majority) {
+                Some(hash) if *hash == own => StateComparison::Agrees,
+                Some(_) => StateComparison::Diverged,
+                None if !is_over => {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                None if known.values().all(|hash| *hash == own) => StateComparison::Unknown,
+                None => StateComparison::NoMajority,
+            };
+            return Ok((position, comparison));
+        }
+    }
+
+    async fn ask_for_hash(&self, transport: &PeerTransport, node: NodeId, position: LogPosition) -> Option<u128> {
+        let asked =
+            transport.peer(node)?.request(PeerRequestKind::StateHash, self.group(), (VERSION, position).to_bytes());
+        let response = timeout(self.inner.timers.election_max, asked.ok()?).await.ok()?.ok()?;
+        Option::from_bytes(response).ok()?
+    }
+
+    pub(crate) fn handle_hash_request(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        let position = LogPosition::from_versioned(body, VERSION, "a request for a hash")?;
+        Ok(self.inner.replica.hashes.get(position).to_bytes())
+    }
+
+    /// Applies an entry here alone, as a bug or a flipped bit might.
+    #[cfg(test)]
+    pub(crate) fn corrupt_with(&self, entry: &steadfast_state::entry::TimestampedLogCommands) {
+        self.inner.replica.write_content().state.apply(entry);
+    }
+
+    /// Reads its snapshots, and replaces damaged ones by a new one. Returns what was damaged.
+    pub(crate) async fn scrub_snapshots(&self) -> Result<Vec<SnapshotError>, SnapshotError> {
+        let turn = self.inner.snapshot_queue.acquire_for_request().await;
+        let damaged = self.snapshots().remove_damaged().await?;
+        if !damaged.is_empty() {
+            self.snapshot_and_purge(turn).await?;
+        }
+        Ok(damaged)
+    }
+}

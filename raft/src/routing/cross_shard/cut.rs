@@ -1,0 +1,102 @@
+//! A *cut* is the state of all shards at one instant, for a backup. Between two batches the coordinator holds every
+//! shard, and each leader keeps its state and confirms that it still leads.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use steadfast_codec::types::ShardId;
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
+use tokio::time::Instant;
+
+use super::participant::{ParticipantReply, ParticipantStep};
+use crate::backup::shards_in_order;
+use crate::node::api::{ForwardingMode, RequestError};
+use crate::replica::Shard;
+use crate::replica::stages::{StageTerms, StageTicket};
+use crate::routing::RequestRouter;
+use crate::routing::forward::{expect_tag, request_tag, response_tag};
+use crate::routing::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+
+/// How long a shard that is slow to be held may pause the writes of the others. Each attempt doubles it, up to the last.
+const HOLD_TIMES: [Duration; 4] =
+    [Duration::from_millis(40), Duration::from_millis(80), Duration::from_millis(160), Duration::from_millis(320)];
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Each ticket names a leader and the state that it keeps, in the order of a backup.
+pub(crate) type Cut = Vec<(ShardId, StageTicket)>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::routing) struct CutRequest;
+
+impl RequestRouter {
+    /// All nodes must run 0.3.
+    pub(crate) async fn cut_all_shards(&self, deadline: Instant) -> Result<Cut, RequestError> {
+        self.route_and_serve_with_retries(&CutRequest, ForwardingMode::Proxy, deadline).await
+    }
+
+    async fn try_cut(&self, shards: &[ShardId], terms: StageTerms) -> Option<Cut> {
+        let _turn = self.coordinator.turn.lock().await;
+        let deadline = Instant::now() + terms.hold_time;
+        let hold =
+            async |shard: ShardId| match self.ask_participant(shard, ParticipantStep::Hold(terms), deadline).await {
+                Ok(ParticipantReply::Held(ticket)) => Some((shard, ticket)),
+                Ok(_) | Err(_) => None,
+            };
+        let cut: Cut = join_all(shards.iter().copied().map(hold)).await.into_iter().flatten().collect();
+        let (is_whole, deadline) = (cut.len() == shards.len(), Instant::now() + CONFIRM_TIMEOUT);
+        let end = |(shard, StageTicket { token, .. }): (ShardId, StageTicket)| {
+            let step = if is_whole {
+                ParticipantStep::Keep { token }
+            } else {
+                ParticipantStep::Release { token, confirms: false }
+            };
+            self.ask_participant(shard, step, deadline)
+        };
+        let replies = join_all(cut.iter().copied().map(end)).await;
+        (is_whole && replies.iter().all(|reply| *reply == Ok(ParticipantReply::Accepted))).then_some(cut)
+    }
+}
+
+impl ShardRequest for CutRequest {
+    type Response = Cut;
+
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(ShardId::META)
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, router: &RequestRouter, meta: &Shard, deadline: Instant) -> AttemptResult<Cut> {
+        let table = router.ctx.routing_table();
+        let (shards, release) = (shards_in_order(table.cluster_map()), table.cluster_map().release());
+        for hold_time in HOLD_TIMES {
+            let Some(position) = meta.leader_position().filter(|_| router.replicas.is_confirmed_leader(meta)) else {
+                break;
+            };
+            // So that no shard is held while another has no leader.
+            let probes = shards.iter().map(|shard| router.ask_participant(*shard, ParticipantStep::Probe, deadline));
+            try_join_all(probes).await.map_err(ServeAttemptError::Failed)?;
+            let terms = StageTerms { coordinator: position.term, release, hold_time };
+            if let Some(cut) = Box::pin(router.try_cut(&shards, terms)).await {
+                return Ok(cut);
+            }
+        }
+        Err(ServeAttemptError::Retry(None))
+    }
+
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        request_tag::CUT.put(out);
+    }
+
+    fn encode_response(&self, cut: &Cut, out: &mut impl ByteSink) {
+        (response_tag::CUT, cut).put(out);
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Cut, DecodeError> {
+        expect_tag(tag, response_tag::CUT)?;
+        input.read()
+    }
+}

@@ -1,0 +1,113 @@
+//! A backup shows one instant, and the replica count changes under load.
+
+use std::cell::Cell;
+
+use futures_util::future::{join, join_all};
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::content::SnapshotStateLoader;
+
+use super::cross_shard::{bootstrap, isolate, leader_of};
+use super::sessions::{deadline, run};
+use super::*;
+use crate::backup::{BackupBlock, BackupDecoder, decompress};
+use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
+
+/// Returns the numbers that the keys hold in a backup. `None`: it has failed.
+async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
+    let (mut stream, mut decoder) = (host.node.begin_backup(deadline()).await.ok()?, BackupDecoder::default());
+    let mut loaders = Vec::<SnapshotStateLoader>::new();
+    while let Some(chunk) = stream.next_chunk().await.ok()? {
+        decoder.feed(&chunk);
+        match decoder.next_block().expect("it is valid").expect("it is whole") {
+            BackupBlock::Shard(_) => loaders.push(SnapshotStateLoader::default()),
+            BackupBlock::Content(it) => {
+                let content = decompress(&it).expect("it is valid");
+                loaders.last_mut().expect("it has begun").feed(&content).expect("it is valid");
+            }
+            BackupBlock::Header(_) | BackupBlock::End => {}
+        }
+    }
+    decoder.finish().expect("it has ended");
+    let shards: Vec<ShardStateMachine> = loaders.into_iter().map(|it| it.finish().expect("it is whole")).collect();
+    let number = |name: &&str| {
+        let key = Key::try_from(Bytes::from(name.to_string())).expect("it is short");
+        let stored = shards.iter().find_map(|shard| shard.keyspace().get(&key)?.as_string());
+        stored.map_or(0, |it| String::from_utf8_lossy(it.value_bytes()).parse().expect("it is a number"))
+    };
+    Some(keys.iter().map(number).collect())
+}
+
+#[test]
+fn backups_show_one_instant_with_all_acknowledged_writes_through_failovers() {
+    with_hosts(3, |hosts, fabric| async move {
+        let (keys, acknowledged, is_done) = (bootstrap(&hosts).await, Cell::new(0), Cell::new(false));
+        // Two keys are always equal. The other four are written in turn, so they never ascend.
+        let together = async {
+            for round in (1_u64..).take_while(|_| !is_done.get()) {
+                let value = round.to_string();
+                if run(&hosts[0].node, &["MSET", keys[0], &value, keys[1], &value]).await.is_ok() {
+                    acknowledged.set(round);
+                }
+            }
+        };
+        let in_turn = async {
+            for round in (1_u64..).take_while(|_| !is_done.get()) {
+                for key in &keys[2..] {
+                    while run(&hosts[1].node, &["SET", key, &round.to_string()]).await.is_err() {}
+                }
+            }
+        };
+        let backups = async {
+            let mut checked = 0;
+            for round in 0..40 {
+                match round % 10 {
+                    3 => isolate(&fabric, 3, leader_of(&hosts, ShardId(round / 10))),
+                    5 => fabric.heal_all(),
+                    _ => sleep(Duration::from_millis(7)).await,
+                }
+                let before = acknowledged.get();
+                if let Some(found) = back_up(&hosts[round as usize % 3], &keys).await {
+                    let is_in_turn = found[2..].is_sorted_by(|a, b| b <= a) && found[2] <= found[5] + 1;
+                    assert!(found[0] == found[1] && before <= found[0] && is_in_turn, "{found:?} after {before}");
+                    checked += 1;
+                }
+            }
+            is_done.set(true);
+            assert!(30 <= checked && 40 < acknowledged.get(), "{checked} {acknowledged:?}");
+        };
+        Box::pin(join(join(together, in_turn), backups)).await;
+    });
+}
+
+#[test]
+fn replica_count_goes_to_five_and_back_without_a_failed_write() {
+    with_hosts(5, |hosts, _fabric| async move {
+        let (keys, is_done, node) = (bootstrap(&hosts).await, Cell::new(false), &hosts[0].node);
+        let write = async |key: &str| {
+            while !is_done.get() {
+                run(node, &["INCR", key]).await.expect("it serves throughout");
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let begin = async |count| {
+            node.begin_membership_change(&MembershipChangeRequest::SetReplicas { count }, "", None, deadline()).await
+        };
+        let changes = async {
+            sleep(Duration::from_secs(2)).await;
+            assert!(matches!(begin(7).await, Err(MembershipChangeError::Unsafe(_))));
+            for count in [5, 3] {
+                let id = begin(count).await.expect("there are enough nodes").operation;
+                while node.operation_progress(id).is_some_and(|it| it.record.ended.is_none()) {
+                    sleep(Duration::from_millis(100)).await;
+                }
+                let table = node.inner.ctx.routing_table();
+                let counts: Vec<_> =
+                    table.cluster_map().shards().values().skip(1).map(|it| it.replicas.len()).collect();
+                assert_eq!(counts, [usize::from(count); 6]);
+                assert!(matches!(begin(count).await, Err(MembershipChangeError::AlreadyDone(_))));
+            }
+            is_done.set(true);
+        };
+        Box::pin(join(join_all(keys.map(write)), changes)).await;
+    });
+}

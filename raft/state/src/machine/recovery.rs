@@ -1,0 +1,52 @@
+//! Turns the states of a lost cluster's shards into those of a new cluster.
+
+use std::sync::Arc;
+
+use steadfast_codec::types::{ClusterId, LogTime, NodeId, Revision};
+
+use super::ShardStateMachine;
+use crate::entry::meta::ShardRecord;
+use crate::entry::session::EphemeralKey;
+use crate::keyspace::AppliedKeyChanges;
+
+/// More mutations than a shard can have applied after a copy of it was made: a million a second, for twelve days.
+const LOST_REVISIONS_MAX: u64 = 1 << 40;
+/// More than a shard can apply. At this rate since 1970, revisions stay below 2^53 for two more centuries.
+const REVISIONS_PER_MS_MAX: u64 = 1 << 10;
+
+/// Returns a revision above any that a cluster can have given by `now`, whose copy has reached `last_known`. The time
+/// counts too, since the copy may be old, or may have been restored before.
+pub fn revision_floor(last_known: Revision, now: LogTime) -> Revision {
+    Revision(last_known.0.saturating_add(LOST_REVISIONS_MAX).max(now.0.saturating_mul(REVISIONS_PER_MS_MAX)))
+}
+
+impl ShardStateMachine {
+    /// Returns an empty shard with the slots of one that was lost.
+    pub fn replacing(lost: &ShardRecord) -> Self {
+        let mut state = Self::default();
+        state.assign_slots(&lost.slots, lost.epoch);
+        state
+    }
+
+    /// Drops what was in progress, and its sessions. `ephemeral` names the keys of those, on any shard.
+    pub fn end_sessions_and_commits(&mut self, ephemeral: &[EphemeralKey]) {
+        self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
+        (self.two_phase, self.uploads) = Default::default();
+        self.keyspace.sessions.clear();
+        for EphemeralKey { key, revision } in ephemeral {
+            if self.keyspace.get(key).is_some_and(|stored| stored.revision() == *revision) {
+                self.keyspace.remove(key.sort_key());
+            }
+        }
+    }
+
+    pub fn skip_lost_revisions(&mut self, now: LogTime) {
+        self.keyspace.raise_revision(revision_floor(self.revision(), now));
+    }
+
+    /// Makes the map that of a new cluster with one node. `None`: it has no such node.
+    pub fn keep_only_node(&mut self, cluster: ClusterId, node: NodeId) -> Option<()> {
+        self.meta = Arc::new(self.meta.for_sole_survivor(cluster, node)?);
+        Some(())
+    }
+}

@@ -1,0 +1,41 @@
+//! What backups, restores and recoveries log and store.
+
+use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::{Decode, Encode};
+use steadfast_state::entry::meta::{MetaCommand, RestoreRecord};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::content::SnapshotStateLoader;
+use steadfast_state::machine::recovery::revision_floor;
+
+use super::codec::unhex;
+
+/// These bytes are on users' disks.
+#[test]
+fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
+    let (mut state, record) = (ShardStateMachine::default(), RestoreRecord { backup: 7, is_complete: true });
+    for (command, hex) in [
+        (MetaCommand::BackupStored(LogTime(9)), "0d 0000000000000009"),
+        (MetaCommand::BackupStored(LogTime(8)), "0d 0000000000000008"),
+        (MetaCommand::Restore(record), "0e 0000000000000007 01"),
+        (MetaCommand::RaiseRevision(Revision(5)), "0f 0000000000000005"),
+        (MetaCommand::RaiseRevision(Revision(4)), "0f 0000000000000004"),
+        (MetaCommand::CompareStates, "10"),
+    ] {
+        assert_eq!((command.to_bytes(), MetaCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(command.clone())));
+        let commands = vec![LogCommand::Meta(command)];
+        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    }
+    let mut loader = SnapshotStateLoader::default();
+    state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+    let loaded = loader.finish().expect("it is whole");
+    let map = loaded.cluster_map();
+    assert_eq!((loaded.revision(), map.last_backup_at(), map.restore()), (Revision(5), Some(LogTime(9)), Some(record)));
+}
+
+#[test]
+fn second_restore_of_one_backup_begins_above_all_revisions_of_the_first() {
+    let (backup, now_ms, day_ms) = (Revision(12), 1_800_000_000_000, 24 * 3_600_000);
+    let [first, second] = [now_ms, now_ms + day_ms].map(|ms| revision_floor(backup, LogTime(ms)).0);
+    assert!(first + 1_000 * day_ms < second && second < 1 << 53);
+}

@@ -1,0 +1,227 @@
+//! `steadfast backup`
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use steadfast_cli::api::backup::StoredBackup;
+use steadfast_cli::client::Client;
+use steadfast_cli::command::stderr::{print_stderr, progress_bar};
+use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::CliCommandResult;
+use steadfast_cli::output::backup::{BackupDescription, BackupOutput};
+use steadfast_cli::output::offline_export::OfflineExportSummary;
+use steadfast_cli::output::style::TerminalStyle;
+use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
+use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, compress};
+use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_state::machine::ShardStateMachine;
+use tempfile::NamedTempFile;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::file::BackupReader;
+use super::stopped::StoppedCluster;
+
+pub(crate) const HELP: &str = "\
+Saves the whole cluster as of one instant, while it serves: keys, users, functions and settings.
+
+Examples:
+  steadfast backup -f today.backup
+  steadfast backup > today.backup
+  steadfast backup --data ./n1 --data ./n2 -f today.backup     from stopped nodes
+
+It takes an administrator. The file is compressed and checksummed, only its owner can read it, and it
+appears only once it is whole. `steadfast restore` reads it.
+
+With --data, each shard is as far as its most advanced replica in those directories, which the output
+shows. They are not modified.";
+
+const PROGRESS_TEMPLATE: &str = "  {bar:20} {pos}/{len} shards  {msg}  {elapsed}";
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct BackupFlags {
+    /// Write to this file, which must not exist [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    file: Option<PathBuf>,
+
+    /// Read the data directory of a stopped node; repeat for other nodes of the cluster
+    #[arg(long, value_name = "DIR")]
+    data: Vec<PathBuf>,
+
+    /// Include entries not known to be committed, which may hold acknowledged writes
+    #[arg(long, requires = "data")]
+    uncommitted: bool,
+}
+
+/// Checks a backup on its way out.
+struct BackupWriter<'a> {
+    /// The temporary file, which dropping removes, and its final name. `None`: standard output.
+    file: Option<(NamedTempFile, &'a Path)>,
+    reader: BackupReader,
+}
+
+impl BackupFlags {
+    pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        if globals.db.is_some() {
+            return Err(CliError::usage("a backup has all databases", "leave out --db, or use `steadfast export`"));
+        }
+        let file = self.file.as_deref().filter(|path| *path != Path::new("-"));
+        let writer = BackupWriter::create(file)?;
+        let (backup, sources) = if self.data.is_empty() {
+            (back_up_cluster(&globals.build_client()?, writer, globals.quiet).await?, None)
+        } else {
+            let (backup, sources) = back_up_directories(&StoppedCluster::open(&self.data, self.uncommitted)?, writer)?;
+            (backup, Some(sources))
+        };
+        let output = BackupOutput::Taken { backup, sources };
+        if file.is_some() {
+            return Ok(CliCommandResult::Backup(output));
+        }
+        if !globals.quiet {
+            print_stderr(&output.to_table(TerminalStyle::for_stdout(true)));
+        }
+        Ok(CliCommandResult::Streamed)
+    }
+}
+
+async fn back_up_cluster(
+    client: &Client,
+    mut writer: BackupWriter<'_>,
+    quiet: bool,
+) -> Result<BackupDescription, CliError> {
+    let failed = writer.failure();
+    let [mut interrupt, mut terminate] =
+        [SignalKind::interrupt(), SignalKind::terminate()].map(|kind| signal(kind).expect("it can be caught"));
+    let bar = progress_bar(PROGRESS_TEMPLATE, quiet);
+    let copy = async {
+        let mut stream = client.backup().await?;
+        while let Some(chunk) = stream.next().await.map_err(|error| failed(&error, Exit::Unavailable))? {
+            writer.write(&chunk).map_err(|error| failed(&error, Exit::Unexpected))?;
+            let seen = writer.reader.seen();
+            bar.set_length(seen.header.shards.saturating_sub(1).into());
+            bar.set_position(seen.shards.len().saturating_sub(2) as u64);
+            bar.set_message(format!("{} MiB", seen.file_bytes >> 20));
+        }
+        Ok(())
+    };
+    let copied: Result<(), CliError> = tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err(failed(&"it was interrupted", Exit::Unexpected)),
+        _ = terminate.recv() => Err(failed(&"it was terminated", Exit::Unexpected)),
+        copied = copy => copied,
+    };
+    bar.finish_and_clear();
+    copied?;
+    let backup = writer.finish().map_err(|error| failed(&error, Exit::Unexpected))?;
+    if backup.has_unfinished_restore {
+        // The alert must not count it as a good one.
+        return Ok(backup);
+    }
+    if let Err(error) = client.record_backup(StoredBackup { taken_at_ms: backup.taken_at_ms }).await {
+        print_stderr(&format!("warning: the backup is whole, but the cluster's metrics may not show it: {error}"));
+    }
+    Ok(backup)
+}
+
+fn back_up_directories(
+    cluster: &StoppedCluster,
+    mut writer: BackupWriter<'_>,
+) -> Result<(BackupDescription, OfflineExportSummary), CliError> {
+    let (meta, failed) = (cluster.require_meta()?, writer.failure());
+    let header = BackupHeader {
+        cluster: cluster.first_node().cluster,
+        release: ReleaseVersion::LATEST,
+        // Shard 0 is rarely written, so its own time may be far behind.
+        taken_at: LogTime(SystemClock.wall_ms()),
+        shards: u32::try_from(meta.cluster_map().shards().len()).expect("their number is bounded"),
+    };
+    let mut encoder = BackupEncoder::default();
+    let mut write = |block: BackupBlock| writer.write(&encoder.encode(&block));
+    let unwritten = |error: io::Error| failed(&error, Exit::Unexpected);
+    write(BackupBlock::Header(header))
+        .and_then(|()| shard_blocks(ShardId::META, meta).try_for_each(&mut write))
+        .map_err(unwritten)?;
+    let sources = cluster
+        .visit_shards(|shard, state| shard_blocks(shard, &state).try_for_each(&mut write).map(|()| state.key_count()));
+    let sources = sources.map_err(unwritten)?;
+    if let Some(missing) = sources.missing.first() {
+        let nodes: Vec<_> = missing.nodes.iter().map(|node| format!("n{node}")).collect();
+        return Err(CliError::Refused {
+            what: format!("shard s{} is not in these directories, so the backup would be partial", missing.shard),
+            advice: format!(
+                "add the directory of {}; `steadfast export --data` saves what is here",
+                nodes.join(" or ")
+            ),
+        });
+    }
+    write(BackupBlock::End).map_err(unwritten)?;
+    Ok((writer.finish().map_err(unwritten)?, sources))
+}
+
+fn shard_blocks(shard: ShardId, state: &ShardStateMachine) -> impl Iterator<Item = BackupBlock> {
+    std::iter::once(BackupBlock::Shard(BackedUpShard::of(shard, state)))
+        .chain(compress(state).map(BackupBlock::Content))
+}
+
+impl<'a> BackupWriter<'a> {
+    fn create(path: Option<&'a Path>) -> Result<Self, CliError> {
+        let reader = BackupReader::new(false);
+        let Some(path) = path else {
+            let refusal =
+                || CliError::usage("a backup is not text for a terminal", "add -f FILE, or redirect the output");
+            return if io::stdout().is_terminal() { Err(refusal()) } else { Ok(Self { file: None, reader }) };
+        };
+        if path.symlink_metadata().is_ok() {
+            return Err(CliError::usage(
+                format!("{} exists already", path.display()),
+                "choose another file, or remove this one",
+            ));
+        }
+        let file = tempfile::Builder::new().prefix(".steadfast-").suffix(".partial").tempfile_in(directory_of(path));
+        let file = file.map_err(|error| {
+            CliError::usage(
+                format!("{} cannot be created: {}", path.display(), error.kind()),
+                "choose a writable directory",
+            )
+        })?;
+        Ok(Self { file: Some((file, path)), reader })
+    }
+
+    fn failure(&self) -> impl Fn(&dyn std::fmt::Display, Exit) -> CliError + use<> {
+        let state =
+            if self.file.is_some() { "no file was created" } else { "the output is truncated, and cannot be restored" };
+        move |why, exit| CliError::Failed {
+            what: format!("the backup failed: {why}"),
+            state: format!("{state}; the cluster is unchanged"),
+            advice: if exit == Exit::Unavailable {
+                "repeat the command"
+            } else {
+                "fix the cause, then repeat the command"
+            }
+            .to_owned(),
+            exit,
+        }
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.reader.feed(bytes, |_| Ok(()))?;
+        match &mut self.file {
+            Some((file, _)) => file.as_file_mut().write_all(bytes),
+            None => io::stdout().write_all(bytes),
+        }
+    }
+
+    fn finish(self) -> io::Result<BackupDescription> {
+        let checked = self.reader.finish()?;
+        let Some((file, path)) = self.file else { return io::stdout().flush().map(|()| checked.describe(None)) };
+        file.as_file().sync_all()?;
+        file.persist_noclobber(path).map_err(|refused| refused.error)?;
+        File::open(directory_of(path))?.sync_all()?;
+        Ok(checked.describe(Some(path)))
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,9 @@
+//! The commands that read whole shards, from a backup or from stopped nodes. They are here and not in `cli`, because
+//! they need the state machine. Only one shard is in memory at a time.
+
+pub(crate) mod create;
+pub(crate) mod export;
+mod file;
+pub(crate) mod recover;
+pub(crate) mod restore;
+mod stopped;

@@ -1,0 +1,105 @@
+//! Reads the shards of a cluster from the data directories of its stopped nodes.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use steadfast_cli::command::CliError;
+use steadfast_cli::output::offline_export::{OfflineExportSummary, OfflineShardSummary, UnexportedShard};
+use steadfast_codec::types::ShardId;
+use steadfast_raft::backup::shards_in_order;
+use steadfast_raft::node::NodeStartError;
+use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
+use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_raft::transport::hello::ClusterAndNodeId;
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::meta::ClusterMap;
+use tempfile::TempDir;
+
+/// While it lives, its nodes cannot start.
+pub(super) struct StoppedCluster {
+    nodes: Vec<OfflineDataDirectory>,
+    with_uncommitted: bool,
+    /// `None`: no replica of shard 0 can be read.
+    pub(super) meta: Option<ShardStateMachine>,
+    /// For copies of snapshots.
+    _scratch: TempDir,
+}
+
+impl StoppedCluster {
+    /// `paths` must not be empty.
+    pub(super) fn open(paths: &[PathBuf], with_uncommitted: bool) -> Result<Self, CliError> {
+        let scratch =
+            tempfile::Builder::new().prefix("steadfast-").permissions(PermissionsExt::from_mode(0o700)).tempdir();
+        let scratch = scratch.map_err(|error| {
+            let advice = "set TMPDIR to a directory with room for a copy of the largest snapshot";
+            CliError::usage(format!("cannot create a temporary directory: {error}"), advice)
+        })?;
+        let unreadable = |error: NodeStartError| CliError::usage(error.0, "");
+        let nodes = paths.iter().map(|path| OfflineDataDirectory::open(path, scratch.path()));
+        let nodes = nodes.collect::<Result<Vec<_>, _>>().map_err(unreadable)?;
+        if let Some(other) = nodes.iter().find(|it| it.member().cluster != nodes[0].member().cluster) {
+            let (first, other) = (nodes[0].path().display(), other.path().display());
+            return Err(CliError::usage(
+                format!("{first} and {other} belong to different clusters"),
+                "name those of one",
+            ));
+        }
+        let found = most_advanced_replicas(&nodes, with_uncommitted).map_err(unreadable)?.remove(&ShardId::META);
+        let meta =
+            found.map(|(group, node)| node.read_replica(group, with_uncommitted)).transpose().map_err(unreadable)?;
+        let meta = meta.flatten().map(|read| read.content.state);
+        Ok(Self { nodes, with_uncommitted, meta, _scratch: scratch })
+    }
+
+    pub(super) fn first_node(&self) -> ClusterAndNodeId {
+        self.nodes[0].member()
+    }
+
+    pub(super) fn require_meta(&self) -> Result<&ShardStateMachine, CliError> {
+        self.meta.as_ref().filter(|meta| !meta.cluster_map().shards().is_empty()).ok_or_else(|| {
+            let advice = "add the directory of another node; `steadfast export --data` saves the keys that are there";
+            CliError::usage("these directories have no readable cluster map", advice)
+        })
+    }
+
+    /// Visits the most advanced replica of each data shard, in the order of a backup. `visit` returns a count of keys.
+    pub(super) fn visit_shards(
+        &self,
+        mut visit: impl FnMut(ShardId, ShardStateMachine) -> io::Result<u64>,
+    ) -> io::Result<OfflineExportSummary> {
+        let found = most_advanced_replicas(&self.nodes, self.with_uncommitted).map_err(io::Error::other)?;
+        let map: Arc<ClusterMap> = self.meta.as_ref().map(|meta| Arc::clone(meta.cluster_map())).unwrap_or_default();
+        let unmapped = found.keys().copied().filter(|shard| !map.shards().contains_key(shard));
+        let mut summary = OfflineExportSummary::default();
+        for shard in shards_in_order(&map).into_iter().chain(unmapped).filter(|shard| *shard != ShardId::META) {
+            let read = found.get(&shard).map(|(group, node)| node.read_replica(*group, self.with_uncommitted));
+            let Some(mut read) = read.transpose().map_err(io::Error::other)?.flatten() else {
+                let nodes = map.current_and_pending_replicas(shard).iter().map(|replica| replica.node().0).collect();
+                summary.missing.push(UnexportedShard { shard: shard.0, nodes });
+                continue;
+            };
+            if let Some(meta) = &self.meta {
+                read.content.state.apply_part_if_committed(shard, meta);
+            }
+            let as_of_ms = read.content.state.now().0;
+            let keys = visit(shard, read.content.state)?;
+            summary.keys += keys;
+            summary.shards.push(OfflineShardSummary {
+                shard: shard.0,
+                node: found[&shard].1.member().node.0,
+                keys,
+                entry: read.content.position.map_or(0, |position| position.index),
+                as_of_ms,
+                age_ms: SystemClock.wall_ms().saturating_sub(as_of_ms),
+                uncommitted: read.uncommitted,
+                with_uncommitted: self.with_uncommitted,
+                damaged: read.damaged,
+            });
+        }
+        summary.shards.sort_by_key(|it| it.shard);
+        summary.missing.sort_by_key(|it| it.shard);
+        Ok(summary)
+    }
+}

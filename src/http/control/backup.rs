@@ -1,0 +1,93 @@
+//! Backups and restores.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures_util::stream;
+use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, StoredBackup};
+use steadfast_cli::api::key::from_key64;
+use steadfast_cli::api::problem::Problem;
+use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::{Decode, limits};
+use steadfast_raft::service::backup::BackupStream;
+use steadfast_raft::service::restore::{ClusterSettings, RestoreError};
+
+use super::setting;
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
+use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::response::HttpHandlerResult;
+
+const EXAMPLE: &str = "use `steadfast backup` and `steadfast restore`";
+/// In base64, and with room for namespaces.
+const SETTINGS_BYTES_MAX: usize = 2 * (limits::USERS_BYTES_MAX + limits::LIBRARIES_BYTES_MAX);
+/// Revisions must stay exact in JavaScript and Lua.
+const REVISION_MAX: u64 = (1 << 53) - (1 << 48);
+
+pub(in crate::http) async fn stream_backup(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let deadline = setting::parse_deadline(app, request.uri())?;
+    let backup = app.node.begin_backup(deadline).await;
+    let backup = backup.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status()))?;
+    let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {
+        let chunk = backup.next_chunk().await.inspect_err(|error| tracing::warn!(%error, "a backup was interrupted"));
+        chunk.map(|chunk| chunk.map(|chunk| (chunk, backup)))
+    });
+    let mut response = Response::new(Body::from_stream(chunks));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+pub(in crate::http) async fn record_backup(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (StoredBackup { taken_at_ms }, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
+    let recorded = app.node.record_backup(LogTime(taken_at_ms), deadline).await;
+    no_content(app, recorded.map_err(RestoreError::Request))
+}
+
+pub(in crate::http) async fn begin_restore(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (BeginRestoreRequest { backup, bytes, revision }, deadline) =
+        setting::read_json_request(app, request, EXAMPLE).await?;
+    if REVISION_MAX < revision {
+        return Err(ErrorCode::BadParameter.with_hint(format!("no cluster has reached revision {revision}"), EXAMPLE));
+    }
+    no_content(app, app.node.begin_restore(backup, (bytes, Revision(revision)), deadline).await)
+}
+
+pub(in crate::http) async fn finish_restore(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (FinishRestoreRequest { backup, settings64 }, deadline) =
+        setting::read_json_request_up_to(app, request, EXAMPLE, SETTINGS_BYTES_MAX).await?;
+    no_content(app, app.node.finish_restore(backup, &parse_settings(&settings64)?, deadline).await)
+}
+
+fn parse_settings(settings64: &str) -> Result<ClusterSettings, Box<Problem>> {
+    let settings = from_key64(settings64.as_bytes()).and_then(|bytes| ClusterSettings::from_bytes(&bytes[..]).ok());
+    let settings = settings.filter(ClusterSettings::fits_into_entries);
+    settings.ok_or_else(|| ErrorCode::BadParameter.with_hint("settings64 are not those of a backup", EXAMPLE))
+}
+
+fn no_content(app: &HttpSharedState, result: Result<(), RestoreError>) -> HttpHandlerResult {
+    match result {
+        Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
+        Err(RestoreError::Request(error)) => {
+            Err(request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status()))
+        }
+        Err(refused) => Err(ErrorCode::RestoreRefused.with_detail(refused.to_string())),
+    }
+}

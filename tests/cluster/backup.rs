@@ -1,0 +1,166 @@
+//! Backups, restores, and recovery from a lost majority, as an operator types them.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use crate::eventually;
+use crate::harness::{ProcessCluster, STEADY, request_init_shards};
+use crate::process::{NodeProcess, PROGRAM};
+
+/// Runs shell commands in the cluster's directory, against a node. Returns the exit code and all output.
+fn run(cluster: &ProcessCluster, node: usize, script: &str) -> (i32, String) {
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-ec", &format!("exec 2>&1; steadfast() {{ {PROGRAM} \"$@\"; }}\n{script}")])
+        .current_dir(cluster.root.path());
+    let output =
+        shell.env("STEADFAST_ENDPOINTS", cluster.nodes[node].http.to_string()).output().expect("there is a shell");
+    (output.status.code().expect("it has exited"), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[track_caller]
+fn expect(cluster: &ProcessCluster, node: usize, script: &str, (code, words): (i32, &str)) -> String {
+    let (exit, output) = run(cluster, node, script);
+    assert!(exit == code && output.contains(words), "{script}: {exit}\n{output}");
+    output
+}
+
+/// Returns the highest revision, and a fencing token.
+fn fill(cluster: &ProcessCluster) -> [u64; 2] {
+    let script = r#"steadfast do HSET hash a 1; steadfast do HEXPIRE hash 9000 FIELDS 1 a; steadfast --db 3 put other 3 --ttl 1h
+        steadfast do SETRANGE long 3000000 x; steadfast do XADD stream 1-1 a b; steadfast do XGROUP CREATE stream group 0
+        steadfast do EVAL "for i = 1, 50 do redis.call('RPUSH', KEYS[1], string.rep('x', 60000) .. i) end return 1" 1 list
+        steadfast role set shop --write shop/; steadfast user set web --role shop; steadfast -q token create web prod > token
+        steadfast namespace set shop --prefix shop/ --default-ttl 1h; steadfast cluster eviction lru; steadfast put shop/1 v
+        steadfast --session "$(steadfast -o raw session open --ttl 1h)" put ephemeral e"#;
+    expect(cluster, 0, script, (0, ""));
+    newest_numbers(cluster, 0)
+}
+
+fn newest_numbers(cluster: &ProcessCluster, node: usize) -> [u64; 2] {
+    let script =
+        r#"steadfast -o raw put newest 1 | tr -d '"'; steadfast lock job -- sh -c 'echo " ${STEADFAST_FENCE#*=}"'"#;
+    let output = expect(cluster, node, script, (0, ""));
+    let numbers: Vec<u64> = output.split_whitespace().map(|it| it.parse().expect("it is a number")).collect();
+    numbers.try_into().expect("there are two")
+}
+
+fn assert_everything_is_back(cluster: &ProcessCluster, node: usize, before: [u64; 2]) {
+    for (script, words) in [
+        ("steadfast get shop/1 --token-file token", "v"),
+        ("steadfast namespace list", "shop/"),
+        ("steadfast cluster eviction", "lru"),
+        ("steadfast --db 3 get other", "3"),
+        ("steadfast do STRLEN long", "3000001"),
+        ("steadfast do LLEN list", "50"),
+        ("steadfast do HPERSIST hash FIELDS 1 a | grep -v -- -", "1"),
+        ("steadfast do XINFO GROUPS stream", "group"),
+        ("steadfast do MSET a 1 b 2 c 3", "OK"),
+    ] {
+        expect(cluster, node, script, (0, words));
+    }
+    expect(cluster, node, "steadfast get ephemeral", (3, ""));
+    let after = newest_numbers(cluster, node);
+    assert!(before[0] + (1 << 40) < after[0] && before[1] < after[1], "{before:?} {after:?}");
+}
+
+fn start_empty_node(cluster: &mut ProcessCluster, settings: &str) -> usize {
+    let mut node = NodeProcess::new(cluster.root.path(), &format!("n{}", cluster.nodes.len() + 1), settings);
+    node.start();
+    eventually("it lives", || node.responds_ok("/livez").then_some(()));
+    cluster.nodes.push(node);
+    cluster.nodes.len() - 1
+}
+
+fn start_cluster_of_one(cluster: &mut ProcessCluster, settings: &str) -> usize {
+    let index = start_empty_node(cluster, &format!("{STEADY}{settings}"));
+    let node = &cluster.nodes[index];
+    eventually("it is bootstrapped", || {
+        (request_init_shards(node, &[node.peer.to_string()], 3).status < 300).then_some(())
+    });
+    index
+}
+
+#[test]
+fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
+    let before = fill(&cluster);
+    expect(&cluster, 1, "steadfast backup -f all --token-file token", (5, ""));
+    expect(&cluster, 1, "steadfast backup > /dev/full", (1, "No space left"));
+    expect(&cluster, 1, "steadfast backup -f all; ls -A | grep -c partial", (1, "backed up 8 keys"));
+    assert_eq!(fs::metadata(cluster.root.path().join("all")).expect("it is there").permissions().mode() & 0o777, 0o600);
+    assert_ne!(cluster.nodes[1].metric("steadfast_last_backup_timestamp_seconds"), 0);
+    expect(&cluster, 1, "steadfast backup -f all", (2, "exists already"));
+    expect(&cluster, 1, "steadfast restore all", (9, "the cluster is not empty"));
+    expect(
+        &cluster,
+        1,
+        "steadfast export --token-file token shop -f some.gz; ls -l some.gz; gunzip -c some.gz",
+        (0, "may lack"),
+    );
+
+    let small = start_cluster_of_one(&mut cluster, "memory_max = \"2mb\"");
+    expect(&cluster, small, "steadfast restore all", (9, "whose memory_max is 2 MiB"));
+    let new = start_cluster_of_one(&mut cluster, "");
+    expect(&cluster, new, "head -c -1 all > cut; steadfast restore cut", (2, "truncated"));
+    expect(&cluster, new, "steadfast restore --check all", (0, "keys: 8, shards: 2, users: 1, namespaces: 1"));
+    // As if a restore had been interrupted after a wrong beginning of the list.
+    let checksum =
+        fs::read(cluster.root.path().join("all")).expect("it is there").last_chunk().copied().map(u64::from_be_bytes);
+    let begin = serde_json::json!({ "backup": checksum, "bytes": 0, "revision": 0 }).to_string();
+    let begun = cluster.client(new).send(
+        "POST",
+        "/v1/restore/begin",
+        &[("Content-Type", "application/json")],
+        begin.as_bytes(),
+    );
+    assert_eq!(begun.expect("it answers").status, 204);
+    expect(&cluster, new, "steadfast do RPUSH list x; steadfast cluster status", (0, "a restore has not finished"));
+    expect(&cluster, new, "steadfast backup -f part", (0, "during a restore that had not finished"));
+    assert_eq!(cluster.nodes[new].metric("steadfast_last_backup_timestamp_seconds"), 0);
+    expect(&cluster, new, "steadfast restore all", (0, "restored 7 keys"));
+    expect(&cluster, new, "steadfast restore all", (9, "already been restored"));
+    assert_everything_is_back(&cluster, new, before);
+}
+
+#[test]
+fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_old_nodes() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
+    let before = fill(&cluster);
+    cluster.assert_replicas_equal();
+    cluster.nodes[..2].iter_mut().for_each(NodeProcess::kill);
+    eventually("status points to it", || {
+        run(&cluster, 2, "steadfast cluster status").1.contains("cluster recover").then_some(())
+    });
+    expect(&cluster, 2, "steadfast cluster recover --data n3", (2, "stop it first"));
+    cluster.nodes[2].kill();
+    expect(
+        &cluster,
+        2,
+        "steadfast backup --data n3 --uncommitted -f all; steadfast restore --check all",
+        (0, "users: 1"),
+    );
+    expect(&cluster, 2, "steadfast cluster recover --data n3 --confirm 12345678", (9, "not confirmed"));
+    let recover = "steadfast cluster recover --data n3 --confirm $(steadfast cluster recover --data n3 --plan -o raw)";
+    expect(&cluster, 2, recover, (0, "the only node of a new cluster"));
+    // As if it had been interrupted before its last step.
+    expect(&cluster, 2, "mkdir n3/recovered; mv n3/identity n3/recovered", (0, ""));
+    cluster.nodes[2].assert_start_fails(&["a recovery was interrupted"]);
+    expect(&cluster, 2, "steadfast cluster recover --data n3", (0, "the only node of a new cluster"));
+
+    expect(&cluster, 2, "steadfast cluster recover --data n3 --plan", (9, "start the node"));
+
+    cluster.nodes[2].start();
+    cluster.nodes[0].start();
+    eventually("it serves", || cluster.nodes[2].responds_ok("/readyz").then_some(()));
+    assert_everything_is_back(&cluster, 2, before);
+    eventually("the old node is refused", || cluster.nodes[0].log_output().contains(" there").then_some(()));
+    assert!(!cluster.nodes[0].responds_ok("/readyz"));
+    for _ in 0..2 {
+        let node = start_empty_node(&mut cluster, STEADY);
+        expect(&cluster, 2, &format!("steadfast node add {} --yes --wait", cluster.nodes[node].peer), (0, ""));
+    }
+    cluster.nodes[2].stop();
+    assert_eq!(cluster.get(3, "shop/1"), Some(b"v".to_vec()));
+}
