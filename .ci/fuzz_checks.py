@@ -10,10 +10,13 @@ BEYOND_SCHEMAS = {
     "bad-command": "words are any JSON to the schema, and few of them are commands",
     "bad-condition": "both If-Match and If-None-Match; a condition inside a transaction",
     "bad-cursor": "cursors are the server's own",
+    "bad-fence": "it is any text to the schema, and goes with writes alone",
+    "bad-idempotency-key": "sequence needs one, and it goes with writes alone",
     "bad-key": "the bound counts bytes, maxLength characters",
     "bad-lease": "how long it lasts goes with on_miss=lease alone",
     "bad-line": "a schema says what a body is, not what its lines are",
     "bad-manifest": "the same of its first line",
+    "bad-lock": "shared and permits exclude each other, and a name's bound counts bytes",
     "bad-max-staleness": "it goes with consistency=stale alone",
     "bad-min-revision": "the same",
     "bad-namespace": "prefixes must not overlap, and policies are any text to the schema",
@@ -43,6 +46,9 @@ def before_call(ctx, case, kwargs):
     wait = query.get("wait", "10s" if "on_miss" in query else "")
     if re.fullmatch("[0-9]+(ms|s|m|h|d)", str(wait)):
         query["wait"] = "1ms"
+    # A stream that runs out of time is cut off, so that it does not look whole.
+    if case.path in ("/v1/export", "/v1/backup") and re.fullmatch("[1-9][0-9]{0,2}ms", str(query.get("timeout"))):
+        query["timeout"] = "5s"
 
 
 def problem_of(response):
