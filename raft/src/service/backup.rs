@@ -1,4 +1,4 @@
-//! Streams a [backup](crate::backup) of a [cut](crate::routing::cross_shard::cut), from views at the shards' leaders.
+//! Streams a [backup](crate::backup) of a consistent cut, from views at the shards' leaders.
 
 use std::collections::VecDeque;
 use std::time::Duration;
