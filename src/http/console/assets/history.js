@@ -1,0 +1,90 @@
+// What happened to the cluster, newest first: elections, and the changes that operators asked for.
+
+import { h } from "./dom.js";
+import { showText } from "./escapes.js";
+import { duration, moment, plural, size } from "./format.js";
+import { badge, bar, prose, table } from "./widgets.js";
+
+const ROWS_MAX = 100;
+/** One failure causes an election in many shards, within about this time. */
+const BURST_MS = 3000;
+
+function operationTitle({ kind, node, replaces, replicas }) {
+  const titles = {
+    add: `Add n${node}`,
+    replace: `Replace n${replaces} with n${node}`,
+    remove: `Remove n${node}`,
+    drain: `Drain n${node}`,
+    undrain: `Return n${node} to service`,
+    pause: "Pause placement",
+    resume: "Resume placement",
+    replicas: `Keep ${replicas} replicas of each shard`,
+  };
+  return titles[kind] ?? kind;
+}
+
+function describeOperation(operation) {
+  const { state, reason, by, failed, begun_ms: begunMs, ended_ms: endedMs } = operation;
+  const outcome = { running: badge("info", "running"), failed: badge("bad", "failed") }[state];
+  const took = state === "done" && endedMs !== null && `, took ${duration(endedMs - begunMs)}`;
+  return [
+    h("b", operationTitle(operation)),
+    " ",
+    outcome,
+    " ",
+    reason && showText(reason),
+    h("small", ` from ${by}`, took),
+    failed && h("p", prose(failed)),
+  ];
+}
+
+function electionBursts(elections) {
+  const bursts = [];
+  for (const { at_ms: atMs, leader, shard } of elections.toSorted((a, b) => a.at_ms - b.at_ms)) {
+    const burst = bursts.findLast((it) => it.leader === leader);
+    if (burst && atMs - burst.atMs < BURST_MS) burst.shards.add(shard);
+    else bursts.push({ atMs, leader, shards: new Set([shard]) });
+  }
+  return bursts;
+}
+
+export function history(elections, operations) {
+  const names = (shards) =>
+    [...shards]
+      .sort((a, b) => a - b)
+      .map((id) => `s${id}`)
+      .join(", ");
+  const rows = [
+    ...electionBursts(elections).map(({ atMs, leader, shards }) => ({
+      atMs,
+      kind: "election",
+      what: [h("b", `n${leader}`), ` became leader of ${names(shards)}`],
+    })),
+    ...operations.map((operation) => ({
+      atMs: operation.begun_ms,
+      kind: "change",
+      what: describeOperation(operation),
+    })),
+  ];
+  const columns = [
+    ["Time", (row) => moment(row.atMs)],
+    ["Kind", (row) => h("span.tag", row.kind), "extra"],
+    ["Event", (row) => row.what, "wide"],
+  ];
+  return table(columns, rows.sort((a, b) => b.atMs - a.atMs).slice(0, ROWS_MAX), "Nothing has happened yet.");
+}
+
+/** Shows the progress of the changes that are running. */
+export function moves(operations) {
+  const move = (operation) => {
+    const { changes_made: made, changes_left: left, bytes_left: bytes, waits_for: waitsFor } = operation;
+    return h(
+      "li",
+      h("b", operationTitle(operation)),
+      bar([[made / Math.max(1, made + left), "first"]]),
+      h("span", `${made} of ${plural(made + left, "change")}`, 0 < bytes && `, ${size(bytes)} to send`),
+      waitsFor && h("span.muted", "It waits: ", prose(waitsFor)),
+    );
+  };
+  return h("ul.moves", operations.filter((operation) => operation.state === "running").map(move));
+}

@@ -1,0 +1,37 @@
+// Asks every node the same question, through the one that served the page.
+
+import { get } from "./api.js";
+import { nodeNames } from "./format.js";
+import { note } from "./widgets.js";
+
+/**
+ * Returns `{answers: [{node, ...body}], missing: [node]}`, and fails only if no node answers. `query` is a function
+ * of the node. Nodes that the status feed knows to be down are not asked.
+ */
+export async function askEachNode(status, path, query = () => ({}), signal = undefined) {
+  await status.settled;
+  if (!status.data) throw status.error;
+  const { nodes } = status.data;
+  const asked = nodes.filter((node) => node.up).map((node) => node.id);
+  const results = await Promise.allSettled(
+    asked.map(async (node) => ({ ...(await get(path, { ...query(node), node }, signal)), node })),
+  );
+  const answers = results.filter((result) => result.status === "fulfilled").map((result) => result.value);
+  if (results.length && !answers.length) throw results[0].reason;
+  const missing = nodes.map((node) => node.id).filter((id) => !answers.some((answer) => answer.node === id));
+  return { answers, missing };
+}
+
+/** Returns the items of one field of all answers, each with its node. */
+export const gather = (answers, field) =>
+  answers.flatMap((answer) => answer[field].map((item) => ({ ...item, node: answer.node })));
+
+export const sum = (items, field) => items.reduce((total, item) => total + (item?.[field] ?? 0), 0);
+
+export const missingNote = (missing) =>
+  0 < missing.length && note("warn", `No answer from ${nodeNames(missing)}, so this is incomplete.`);
+
+/** For figures that only the leaders of shards report. */
+export const unledNote = (status) =>
+  status.data.verdict === "unavailable" &&
+  note("warn", "Shards without a leader may be left out, so this is incomplete.");

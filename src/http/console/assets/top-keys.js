@@ -1,0 +1,56 @@
+// The biggest or the most used keys. Each leader scans all its keys for them, so this page does not poll.
+
+import { keyOf } from "./bytes.js";
+import { h } from "./dom.js";
+import { showBytes } from "./escapes.js";
+import { Feed } from "./feed.js";
+import { size } from "./format.js";
+import { askEachNode, gather, missingNote, unledNote } from "./nodes.js";
+import { adminsOnly, panel } from "./panel.js";
+import { bytesParams, href } from "./route.js";
+import { bar, button, prose, table } from "./widgets.js";
+
+const ROWS_MAX = 50;
+const USES_MAX = 15;
+const SCAN_TIMEOUT_MS = 60_000;
+
+/** `by` is bytes or uses. */
+export function topKeysPage({ signal, status, me }, by) {
+  const title = by === "bytes" ? "Big keys" : "Hot keys";
+  if (!me.admin) return adminsOnly(title, me);
+  const load = () =>
+    askEachNode(
+      status,
+      "/v1/cache/keys",
+      () => ({ by, limit: ROWS_MAX }),
+      AbortSignal.any([signal, AbortSignal.timeout(SCAN_TIMEOUT_MS)]),
+    );
+  const feed = new Feed(signal, load, { everyMs: null });
+  const render = ({ answers, missing }) => {
+    const ranked = gather(answers, "keys").filter((it) => 0 < it[by]);
+    const keys = ranked.sort((a, b) => b[by] - a[by] || b.bytes - a.bytes).slice(0, ROWS_MAX);
+    const link = (it) =>
+      h("a", { href: href("keys", { db: it.db, ...bytesParams("key", keyOf(it)) }) }, showBytes(keyOf(it)));
+    const columns = [
+      ["Key", link, "wide"],
+      ["Database", (it) => it.db ?? 0, "number extra"],
+      ["Leader", (it) => `n${it.node}`, "extra"],
+      ["Size", (it) => size(it.bytes), "number"],
+      by === "uses" && ["Use", (it) => `${it.uses} of ${USES_MAX}`, "number"],
+      ["Relative", (it) => bar([[it[by] / keys[0][by], "first"]]), "extra"],
+    ];
+    const none =
+      by === "bytes"
+        ? "There are no keys."
+        : prose(
+            "No use is recorded. Nodes track it only under an eviction policy that needs it, such as `allkeys-lfu`.",
+          );
+    return [h("div", unledNote(status) || missingNote(missing)), table(columns.filter(Boolean), keys, none)];
+  };
+  const rescan = button("Scan again", async () => {
+    rescan.disabled = true;
+    await feed.refresh();
+    rescan.disabled = false;
+  });
+  return { element: panel(title, feed, render, { tools: rescan }).element };
+}
