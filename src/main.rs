@@ -34,6 +34,7 @@ mod memory;
 mod reference;
 mod resp;
 mod server;
+mod slow_request;
 mod suggestions;
 mod telemetry;
 mod tls;

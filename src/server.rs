@@ -143,6 +143,7 @@ async fn serve_node(
     let (next, sentinel) = (bootstrap_hint(&config), (config.sentinel_name.clone(), config.redis_advertise.clone()));
     let (redis_timeout, splits_multi_key) = (config.redis_timeout, config.redis_split_multi_key);
     let consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
+    let runs_probe = config.correctness_probe;
     let starting = async {
         let (place, tls, limit_bytes) = (data.clone(), tls.clone(), memory.limit_bytes);
         let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
@@ -163,8 +164,7 @@ async fn serve_node(
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
     let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, redis_ports)).unzip();
     tls.iter().for_each(TlsContext::spawn_reloader);
-    let app = HttpSharedState::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
-    let mut listeners = vec![ClientListener::start(http_socket, app, tls.clone(), node.threads().clone())];
+    let (mut listeners, mut ports) = (Vec::new(), resp::RedisPorts::default());
     let cluster = redis_cluster_port.map(|port| resp::HttpToRedisClusterPortOffset::new(http.port(), port));
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, address)) = bound else { continue };
@@ -175,7 +175,15 @@ async fn serve_node(
         if let (None, (name, Some(address))) = (cluster, &sentinel) {
             port.start_sentinel(name, &address.0);
         }
-        listeners.push(ClientListener::start(socket, port, tls.clone(), node.threads().clone()));
+        let port = Arc::new(port);
+        listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
+        ports.0.push(port);
+    }
+    let app = Arc::new(HttpSharedState::new(node.clone(), gate, tls.clone(), files, memory, ports));
+    let _sampler = app.start_monitoring();
+    listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));
+    if runs_probe {
+        node.start_probe();
     }
     tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");
     if node.cluster_id().is_none() {

@@ -11,12 +11,14 @@
 //!   wal        one log for all shards, one fsync per batch
 //!   sys        clock, disk, network, threads: real and simulated
 //!   mutant     deliberate faults, in special builds
+//!   latency    histograms with quantiles
 //! ```
 //!
 //! Each layer uses only those below it. A test enforces that.
 
 pub mod backup;
 pub mod cluster;
+pub mod latency;
 pub mod mutant;
 pub mod node;
 pub mod replica;

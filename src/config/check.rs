@@ -56,6 +56,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) redis_timeout: RedisTimeout,
     pub(crate) redis_split_multi_key: bool,
     pub(crate) redis_lease_reads: bool,
+    pub(crate) correctness_probe: bool,
     /// Where clients reach this node.
     pub(crate) http_advertise: PeerAddress,
     /// Where peers reach this node.
@@ -161,6 +162,7 @@ impl ConfigLayer {
             redis_timeout,
             redis_split_multi_key: self.redis_split_multi_key.unwrap_or(false),
             redis_lease_reads: self.redis_lease_reads.unwrap_or(false),
+            correctness_probe: self.correctness_probe.unwrap_or(true),
             http_advertise,
             peer_advertise,
             redis_advertise,

@@ -186,6 +186,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "how long the reply to a write with an [idempotency key](reference/idempotency.md) is kept; a second to a week",
     ),
     setting_without_flag(
+        "correctness_probe",
+        "true",
+        "true or false",
+        "this node runs the [correctness probe](reference/probe.md)",
+    ),
+    setting_without_flag(
         "scrub_interval_ms",
         "3600000",
         "ms",

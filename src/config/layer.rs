@@ -29,7 +29,7 @@ overrides the file. These settings have no flag: heartbeat_ms (100), election_ms
 election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
 redis_timeout_ms (4000), redis_close_on_timeout (false), redis_split_multi_key (false),
 redis_lease_reads (false), idempotency_ttl_ms (600000), scrub_interval_ms (3600000),
-hold_upgrade (false),
+hold_upgrade (false), correctness_probe (true),
 key_bytes_max (64KiB), value_bytes_max (32MiB),
 request_bytes_max (64MiB), command_args_max (1048576), transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
@@ -163,6 +163,10 @@ pub(crate) struct ConfigLayer {
     #[arg(skip)]
     #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) redis_lease_reads: Option<bool>,
+    /// Whether this node runs the correctness probe.
+    #[arg(skip)]
+    #[serde(default, deserialize_with = "deserialize_bool")]
+    pub(crate) correctness_probe: Option<bool>,
     /// Milliseconds between a leader's heartbeats.
     #[arg(skip)]
     pub(crate) heartbeat_ms: Option<IntegerSetting>,
@@ -273,6 +277,7 @@ impl ConfigLayer {
             redis_close_on_timeout: self.redis_close_on_timeout.or(below.redis_close_on_timeout),
             redis_split_multi_key: self.redis_split_multi_key.or(below.redis_split_multi_key),
             redis_lease_reads: self.redis_lease_reads.or(below.redis_lease_reads),
+            correctness_probe: self.correctness_probe.or(below.correctness_probe),
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),
             election_ms_max: self.election_ms_max.or(below.election_ms_max),

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use steadfast_raft::service::Node;
 
+use super::activity::NodeActivity;
 use super::capacity::HttpResourceBudgets;
 use super::metrics::HttpMetrics;
 use crate::access::{Authenticator, ClientLogin};
@@ -19,6 +20,7 @@ pub(crate) struct HttpSharedState {
     pub(super) login: Option<Arc<ClientLogin>>,
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) metrics: Arc<HttpMetrics>,
+    pub(super) activity: Arc<NodeActivity>,
     pub(super) capacity: Arc<HttpResourceBudgets>,
     pub(super) tls: Option<TlsContext>,
     /// Passed in, because it is made from the routes, one of which serves it.

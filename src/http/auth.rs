@@ -185,11 +185,11 @@ mod tests {
                     let refusal = if caller.is_some() { 403 } else { 401 };
                     *seen = response.status() != refusal && failed.is_none_or(|count| count == "0");
                 }
-                let mut allowed = allowed_callers(route.with_metric_label_and_access);
+                let mut allowed = allowed_callers(route.access);
                 // It names no key, so the right to write any will do.
                 allowed[2] |= route.name == "openSession";
                 assert_eq!(seen, allowed, "{line}");
-                table.push((format!("{:?}", route.with_metric_label_and_access).to_lowercase(), name, seen));
+                table.push((format!("{:?}", route.access).to_lowercase(), name, seen));
             }
             check_permissions_doc("HTTP routes", table);
         });

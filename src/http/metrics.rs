@@ -31,6 +31,8 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::resp::RedisPorts;
+
 /// Request labels. Their cardinality is low, whatever clients send.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -88,10 +90,17 @@ impl HttpMetrics {
     }
 
     /// Returns the node's metrics, the system's and these as one exposition.
-    pub(super) fn render(&self, node: &str, holdings: &MemoryAndCertExpiryGauges, format: MetricsFormat) -> String {
+    pub(super) fn render(
+        &self,
+        node: &str,
+        holdings: &MemoryAndCertExpiryGauges,
+        redis: &RedisPorts,
+        format: MetricsFormat,
+    ) -> String {
         let mut text = node.strip_suffix(EOF_LINE).unwrap_or(node).to_owned();
         let mut process = Registry::default();
         register_process_metrics(&mut process, holdings);
+        redis.register_metrics(&mut process);
         encode_registry(&mut text, &process)
             .and_then(|()| encode(&mut text, &self.registry))
             .expect("a string takes all that is written to it");
@@ -249,7 +258,12 @@ mod tests {
         let metrics = HttpMetrics::new();
         metrics.record_request("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.render(node, &MemoryAndCertExpiryGauges::default(), MetricsFormat::OpenMetrics);
+        let text = metrics.render(
+            node,
+            &MemoryAndCertExpiryGauges::default(),
+            &RedisPorts::default(),
+            MetricsFormat::OpenMetrics,
+        );
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -266,7 +280,12 @@ mod tests {
 
     #[test]
     fn process_metrics_come_from_the_os() {
-        let text = HttpMetrics::new().render("", &MemoryAndCertExpiryGauges::default(), MetricsFormat::Prometheus);
+        let text = HttpMetrics::new().render(
+            "",
+            &MemoryAndCertExpiryGauges::default(),
+            &RedisPorts::default(),
+            MetricsFormat::Prometheus,
+        );
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sample.unwrap_or_else(|| panic!("no {name} in {text}")).parse::<f64>().expect("a number")

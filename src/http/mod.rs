@@ -12,6 +12,9 @@
 //!   bulk/       export and import
 //!   events/     streaming responses
 //!   control/    bootstrap, status, administration, probes
+//!   console/    the web console's files
+//!   activity    the last hour, and slow requests
+//!   peers       another node's response, over the peer connection
 //!   head auth query body upload              reading requests
 //!   metrics     request and process metrics
 //!   app route capacity response problem/     what handlers take and return
@@ -25,21 +28,26 @@
 use std::sync::Arc;
 
 use steadfast_raft::service::Node;
+use steadfast_raft::sys::runtime::{Task, spawn};
 
+use self::activity::NodeActivity;
 pub(crate) use self::app::HttpSharedState;
 pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
 use self::metrics::HttpMetrics;
 use crate::access::Authenticator;
 use crate::memory::ClientMemoryPools;
+use crate::resp::RedisPorts;
 use crate::tls::TlsContext;
 
+mod activity;
 mod app;
 mod auth;
 mod body;
 mod bulk;
 mod capacity;
 mod connection;
+mod console;
 mod control;
 mod cursor;
 mod events;
@@ -52,6 +60,7 @@ mod metrics;
 mod modifiers;
 mod multi_key;
 mod openapi;
+mod peers;
 mod prefix;
 mod problem;
 mod query;
@@ -72,8 +81,18 @@ impl HttpSharedState {
         tls: Option<TlsContext>,
         files: Option<u64>,
         memory: ClientMemoryPools,
+        redis_ports: RedisPorts,
     ) -> Self {
         let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpResourceBudgets::new(files, memory));
-        Self { node, login: None, authenticator, metrics, capacity, tls, openapi: openapi::openapi_document }
+        let activity = Arc::new(NodeActivity::new(redis_ports));
+        Self { node, login: None, authenticator, metrics, activity, capacity, tls, openapi: openapi::openapi_document }
+    }
+
+    /// Starts to sample the node's activity, and to answer other nodes' questions about it.
+    pub(crate) fn start_monitoring(self: &Arc<Self>) -> Task<()> {
+        let app = Arc::downgrade(self);
+        self.node.set_inspection_handler(Box::new(move |target| Box::pin(router::answer_peer(app.upgrade(), target))));
+        let (activity, node) = (Arc::clone(&self.activity), self.node.clone());
+        spawn(async move { activity.run_sampler(node).await })
     }
 }

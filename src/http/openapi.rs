@@ -438,6 +438,14 @@ fn membership_parameters() -> Value {
             "name": "id", "in": "path", "required": true, "description": "A node ID.",
             "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
         },
+        "at_node": {
+            "name": "node", "in": "query", "description": "The node to report on; the one that is asked by default.",
+            "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
+        },
+        "after_ms": {
+            "name": "after_ms", "in": "query", "description": "Only samples after this time, in Unix milliseconds.",
+            "schema": { "type": "integer", "minimum": 0, "maximum": i64::MAX },
+        },
         "name": name_path_param("name", "The name of a user, role or namespace."),
         "token_name": name_path_param("token", "The name of a token."),
         "operation": {

@@ -18,6 +18,7 @@ use super::problem::ErrorCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueryParam {
     After,
+    AfterMs,
     By,
     Channel,
     Channels,
@@ -33,6 +34,7 @@ pub(super) enum QueryParam {
     Limit,
     MaxStaleness,
     MinRevision,
+    Node,
     OnMiss,
     Patterns,
     Permits,
@@ -63,6 +65,7 @@ impl QueryParam {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::After => "after",
+            Self::AfterMs => "after_ms",
             Self::By => "by",
             Self::Channel | Self::Channels => "channel",
             Self::Consistency => "consistency",
@@ -77,6 +80,7 @@ impl QueryParam {
             Self::Limit => "limit",
             Self::MaxStaleness => "max_staleness",
             Self::MinRevision => "min_revision",
+            Self::Node => "node",
             Self::OnMiss => "on_miss",
             Self::Patterns => "pattern",
             Self::Permits => "permits",

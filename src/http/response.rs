@@ -13,8 +13,12 @@ pub(super) fn json_response(status: StatusCode, value: &impl Serialize) -> Respo
     let mut body = serde_json::to_vec(value).expect("the wire types have only strings and numbers");
     // The buffer may wait for a slow reader, so release its spare capacity.
     body.shrink_to_fit();
+    encoded_json_response(status, body)
+}
+
+pub(super) fn encoded_json_response(status: StatusCode, body: impl Into<Body>) -> Response {
     let headers = [("content-type", "application/json"), ("cache-control", "no-store")];
-    (status, headers, Body::from(body)).into_response()
+    (status, headers, body.into()).into_response()
 }
 
 pub(super) fn is_mutating(method: &Method) -> bool {

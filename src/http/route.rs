@@ -1,19 +1,25 @@
 //! A row of the route table: a handler, who may call it, and its description for OpenAPI.
 
 use axum::extract::Request;
-use axum::http::Method;
+use axum::http::{Method, StatusCode, Uri};
 use futures_util::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
+use steadfast_codec::types::NodeId;
 use steadfast_state::permissions::RequiredAccess;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
-use super::query::QueryParams;
-use super::response::HttpHandlerResult;
+use super::peers;
+use super::query::{QueryParam, QueryParams};
+use super::response::{HttpHandlerResult, encoded_json_response};
+
+type PerNodeHandler = for<'a> fn(&'a HttpSharedState, &'a Uri) -> BoxFuture<'a, HttpHandlerResult>;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RouteHandler {
     /// Returns node-local state. It takes no parameters.
     View(fn(&HttpSharedState) -> HttpHandlerResult),
+    /// Returns the state of this node, or of the one that the parameter `node` names. It must not depend on the user.
+    PerNode(PerNodeHandler),
     /// Reads the request's head, and never waits.
     Immediate(fn(&HttpSharedState, &HttpConnectionContext, &Request) -> HttpHandlerResult),
     Call(for<'a> fn(&'a HttpSharedState, &'a HttpConnectionContext, Request) -> BoxFuture<'a, HttpHandlerResult>),
@@ -40,10 +46,10 @@ pub(super) struct HttpRoute {
     /// `{key}` is all that is left of a path, any other parameter one segment.
     pub(super) path: &'static str,
     pub(super) name: &'static str,
-    handler: RouteHandler,
+    pub(super) handler: RouteHandler,
     pub(super) label: &'static str,
     /// The required permission. A route that may read or write has the higher one here.
-    pub(super) with_metric_label_and_access: RequiredAccess,
+    pub(super) access: RequiredAccess,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [&'static str],
     /// Whether it heeds a fence, a session and an idempotency key.
@@ -75,7 +81,7 @@ pub(super) const fn declare_route(
         name,
         handler,
         label: "cluster",
-        with_metric_label_and_access: RequiredAccess::Admin,
+        access: RequiredAccess::Admin,
         summary: "",
         parameters: &[],
         takes_modifiers: false,
@@ -86,8 +92,8 @@ pub(super) const fn declare_route(
 }
 
 impl HttpRoute {
-    pub(super) const fn with_metric_label_and_access(self, label: &'static str, need: RequiredAccess) -> Self {
-        Self { label, with_metric_label_and_access: need, ..self }
+    pub(super) const fn with_metric_label_and_access(self, label: &'static str, access: RequiredAccess) -> Self {
+        Self { label, access, ..self }
     }
 
     pub(super) const fn summary(self, summary: &'static str) -> Self {
@@ -116,7 +122,7 @@ impl HttpRoute {
 
     /// Whether it needs no login: supervisors probe these routes, which reveal nothing else.
     pub(super) fn is_public(&self) -> bool {
-        self.with_metric_label_and_access == RequiredAccess::Nothing
+        self.access == RequiredAccess::Nothing
     }
 
     /// Whether the route accepts this method. GET implies HEAD, and load balancers probe with
@@ -140,8 +146,18 @@ impl HttpRoute {
                 }
                 show(app)
             }
+            RouteHandler::PerNode(show) => Box::pin(show_here_or_at_peer(app, show, request.into_parts().0.uri)).await,
             RouteHandler::Immediate(handle) => handle(app, caller, &request),
             RouteHandler::Call(call) => call(app, caller, request).await,
         }
+    }
+}
+
+async fn show_here_or_at_peer(app: &HttpSharedState, show: PerNodeHandler, uri: Uri) -> HttpHandlerResult {
+    match QueryParams::pick(&uri, &[QueryParam::Node])?.number(QueryParam::Node)?.map(NodeId) {
+        Some(node) if node != app.node.id() => {
+            Ok(encoded_json_response(StatusCode::OK, peers::fetch(app, node, &uri.to_string()).await?))
+        }
+        _ => show(app, &uri).await,
     }
 }

@@ -28,11 +28,12 @@ use super::app::{HttpConnectionContext, HttpSharedState};
 use super::events::SseRetryOnFailure;
 use super::problem::{self, ErrorCode};
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
-use super::route::HttpRoute;
+use super::route::{HttpRoute, RouteHandler};
 use super::routes::{GET_KEY, ROUTES};
 use super::upload::BodyReservation;
-use super::{auth, head, modifiers, query};
+use super::{auth, console, head, modifiers, peers, query};
 use crate::access::ClientLogin;
+use crate::slow_request::{RequestTiming, SLOW_FROM};
 
 const KEY_ROUTE_LABELS: [&str; 9] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
 /// Probe and operator routes, which may use the reserved connections.
@@ -58,6 +59,14 @@ pub(super) async fn respond(
     request.extensions_mut().insert((Arc::clone(app), Arc::clone(caller)));
     let Ok(response) = ROUTER.clone().oneshot(request).await;
     response
+}
+
+/// Answers a node whose client has asked for a view of this one.
+pub(super) async fn answer_peer(app: Option<Arc<HttpSharedState>>, target: Bytes) -> Option<Bytes> {
+    let (app, uri) = (app?, Uri::from_maybe_shared(target).ok()?);
+    let route = ROUTES.iter().find(|route| route.method == "GET" && route.path == uri.path())?;
+    let RouteHandler::PerNode(show) = route.handler else { return None };
+    peers::encode_answer(show(&app, &uri).await).await
 }
 
 fn build_router() -> Router {
@@ -101,6 +110,7 @@ impl PathRoutes {
     fn metric_label(self, route: Option<&HttpRoute>, uri: &Uri) -> &'static str {
         match route.or_else(|| self.routes().next()).map_or("none", |route| route.label) {
             "kv" if query::has_param(uri, "wait") || query::has_param(uri, "on_miss") => "wait",
+            "none" if console::is_console_path(uri.path()) => "node",
             label => label,
         }
     }
@@ -144,6 +154,7 @@ async fn dispatch_and_measure(
     let method = request.method().clone();
     let route = resource.find_route(&method, request.uri());
     let label = resource.metric_label(route, request.uri());
+    let timed_uri = (label != "wait" && KEY_ROUTE_LABELS.contains(&label)).then(|| request.uri().clone());
     let reconnect = route.and_then(|route| SseRetryOnFailure::for_request(route, &request));
     let span = tracing::debug_span!(
         "request",
@@ -175,6 +186,14 @@ async fn dispatch_and_measure(
         let timing = server_timing_header(took, response.extensions().get());
         response.headers_mut().insert(SERVER_TIMING, timing);
     }
+    if let Some(uri) = timed_uri {
+        app.activity.record_request(response.status(), took);
+        if SLOW_FROM <= took {
+            let timing =
+                RequestTiming { at_ms: app.node.wall_ms(), took, stages: response.extensions().get().copied() };
+            app.activity.record_slow_request((&method, &uri), caller.client.address, timing);
+        }
+    }
     app.metrics.record_request(label, &method, response.status(), took);
     record_in_span(&span, &method, &response);
     // Metrics show the failure, whatever the client is sent.
@@ -197,6 +216,9 @@ async fn authorize_and_dispatch(
     if let Some(probe) = route.filter(|route| route.is_public()) {
         return probe.call_handler(app, caller, request).await.map(|it| resource.add_allow_header(it));
     }
+    if let Some(file) = route.is_none().then(|| console::respond(&request)).flatten() {
+        return Ok(file);
+    }
     let login = auth::authenticate(app, caller, route, request.headers()).await?;
     let Some(route) = route else { return Ok(resource.no_route_response(request.method(), request.uri())) };
     let for_user =
@@ -205,7 +227,7 @@ async fn authorize_and_dispatch(
     let modified = modifiers::parse_modifiers(route, &request)?;
     let modified = modified.map(|it| Box::new(HttpSharedState { node: app.node.with_modifiers(it), ..app.clone() }));
     let app = modified.as_deref().unwrap_or(app);
-    if route.with_metric_label_and_access != RequiredAccess::Admin {
+    if route.access != RequiredAccess::Admin {
         let upload = BodyReservation::meter_body(request.body_mut(), route, &app.capacity);
         // The node checks each key.
         let handled = route.call_handler(app, caller, request).await;
@@ -284,7 +306,7 @@ mod tests {
         run_test_on_in_memory_http(1, async |connection| {
             let metrics = &connection.app.metrics;
             let count = |label: &str| {
-                let text = metrics.render("", &Default::default(), MetricsFormat::OpenMetrics);
+                let text = metrics.render("", &Default::default(), &Default::default(), MetricsFormat::OpenMetrics);
                 let name = format!("steadfast_http_requests_total{{route=\"{label}\"");
                 let lines = text.lines().filter(|line| line.starts_with(&name));
                 lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum::<u32>()
@@ -314,6 +336,9 @@ mod tests {
                 ("OPTIONS /metrics", "node", "method-not-allowed"),
                 ("OPTIONS *", "none", "no-such-route"),
                 ("GET /", "none", "no-such-route"),
+                ("GET /ui/", "node", "<title>"),
+                ("GET /ui/../Cargo.toml", "node", "no-such-route"),
+                ("GET /v1/activity?node=9", "cluster", "node-unreachable"),
                 ("GET /wp-admin", "none", "no-such-route"),
             ] {
                 let before = count(label);

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
+use steadfast_cli::api::activity::{ActivityView, ClientsView, SlowlogView};
 use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, StoredBackup};
 use steadfast_cli::api::bulk::ImportAnswer;
 use steadfast_cli::api::cache::{CacheView, TopKeys};
@@ -22,15 +23,16 @@ use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::session::{LockGrant, LockView, ObserveEvent, SequentialKey, SessionView, SessionsView};
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
-use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+use steadfast_cli::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
+use steadfast_cli::output::problems::ClusterStatus;
 use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 
-use super::control::{self, backup, cache, init, libraries, membership, namespaces, shards, users};
+use super::control::{self, activity, backup, cache, init, libraries, membership, namespaces, shards, status, users};
 use super::events::{channels, leaders, watch};
 use super::multi_key::{self, MgetOrBatch};
-use super::route::RouteHandler::{self, Call, Immediate, View};
+use super::route::RouteHandler::{self, Call, Immediate, PerNode, View};
 use super::route::{BodyKind, HttpRoute, ResponseSpec, declare_route, event_stream_body, json_body};
 use super::{bulk, kv, list, prefix, sessions};
 
@@ -38,6 +40,12 @@ use super::{bulk, kv, list, prefix, sessions};
 macro_rules! call {
     ($handler:path $(, $argument:expr)?) => {
         Call(|app, caller, request| Box::pin($handler(app, caller, request $(, $argument)?)))
+    };
+}
+
+macro_rules! per_node {
+    ($handler:path) => {
+        PerNode(|app, uri| Box::pin($handler(app, uri)))
     };
 }
 
@@ -94,6 +102,10 @@ impl HttpRoute {
         self.with_metric_label_and_access("sessions", need)
             .parameters(parameters)
             .error_statuses(&[400, 403, 404, 408, 409, 413, 415, 503, 504, 507])
+    }
+
+    const fn with_per_node_docs(self, parameters: &'static [&'static str]) -> Self {
+        self.parameters(parameters).error_statuses(&[400, 503])
     }
 
     const fn with_node_change_docs(self) -> Self {
@@ -339,10 +351,15 @@ pub(super) const ROUTES: &[HttpRoute] = &[
             (201, "Bootstrapped.", json_body::<InitAnswer>()),
         ])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 503, 504]),
-    declare_route("GET", "/v1/cluster", "cluster", View(control::handle_cluster_status))
+    declare_route("GET", "/v1/cluster", "cluster", per_node!(control::handle_cluster_view))
         .summary("This node's view of the cluster.")
+        .with_per_node_docs(&["at_node"])
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<ClusterView>("Its view.")]),
+    declare_route("GET", "/v1/cluster/status", "status", call!(status::handle_verdict))
+        .summary("The cluster's health and its problems, from the views of all nodes that this one reaches.")
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
+        .responses(&[ok_json_response::<ClusterStatus>("The verdict, whatever it is.")]),
     declare_route("GET", "/v1/cluster/nodes", "nodes", View(control::list_nodes))
         .summary("This node's view of every node: zone, version, replicas, disk.")
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
@@ -359,15 +376,28 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("The limits that apply to clients.")
         .with_metric_label_and_access("node", RequiredAccess::Login)
         .responses(&[ok_json_response::<Limits>("The limits.")]),
-    declare_route("GET", "/v1/cache", "cache", View(cache::handle_cache_stats))
+    declare_route("GET", "/v1/cache", "cache", per_node!(cache::handle_cache_stats))
         .summary("This node's cache statistics.")
+        .with_per_node_docs(&["at_node"])
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<CacheView>("The statistics.")]),
-    declare_route("GET", "/v1/cache/keys", "topKeys", call!(cache::handle_top_keys))
+    declare_route("GET", "/v1/cache/keys", "topKeys", per_node!(cache::handle_top_keys))
         .summary("The largest or most used keys in the shards this node leads.")
-        .parameters(&["by", "limit"])
-        .responses(&[ok_json_response::<TopKeys>("The keys.")])
-        .error_statuses(&[400]),
+        .with_per_node_docs(&["by", "limit", "at_node"])
+        .responses(&[ok_json_response::<TopKeys>("The keys.")]),
+    declare_route("GET", "/v1/activity", "activity", per_node!(activity::show_activity))
+        .summary("This node's last hour: requests, latency, memory, elections and the correctness probe.")
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
+        .with_per_node_docs(&["after_ms", "at_node"])
+        .responses(&[ok_json_response::<ActivityView>("The activity.")]),
+    declare_route("GET", "/v1/clients", "clients", per_node!(activity::list_clients))
+        .summary("This node's client connections.")
+        .with_per_node_docs(&["at_node"])
+        .responses(&[ok_json_response::<ClientsView>("The connections.")]),
+    declare_route("GET", "/v1/slowlog", "slowlog", per_node!(activity::show_slowlog))
+        .summary("This node's latest slow requests, of all protocols.")
+        .with_per_node_docs(&["at_node"])
+        .responses(&[ok_json_response::<SlowlogView>("The requests.")]),
     declare_route("GET", "/v1/eviction", "eviction", View(cache::handle_get_eviction))
         .summary("The eviction policy.")
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
@@ -472,6 +502,10 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .parameters(&["operation"])
         .responses(&[ok_json_response::<Operation>("The operation.")])
         .error_statuses(&[404, 503]),
+    declare_route("GET", "/v1/whoami", "whoami", View(users::handle_whoami))
+        .summary("Who has logged in.")
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
+        .responses(&[ok_json_response::<Identity>("The user.")]),
     declare_route("GET", "/v1/users", "users", View(users::handle_list_users))
         .summary("Users, their tokens, and roles.")
         .responses(USERS)

@@ -100,12 +100,11 @@ impl ClientListener {
     /// Starts to serve a protocol, spreading its connections over `threads`.
     pub(crate) fn start<P: ClientProtocolServer>(
         socket: TcpListener,
-        protocol: P,
+        protocol: Arc<P>,
         tls: Option<TlsContext>,
         threads: RuntimeHandlePool,
     ) -> Self {
         let (sender, phase) = watch::channel(ShutdownPhase::Serving);
-        let protocol = Arc::new(protocol);
         let connections = Arc::clone(protocol.connections());
         let acceptor = Acceptor { protocol, tls, threads, phase, warned_at: None };
         Self { protocol: P::NAME, accepting: spawn(acceptor.run(socket)), connections, phase: sender }

@@ -139,6 +139,16 @@ impl ConnectionTable {
         self.rejected_count.load(Relaxed)
     }
 
+    /// Returns the address and age of each connection, and for how long it has been idle, if it is.
+    pub(crate) fn list(&self) -> Vec<(IpAddr, Duration, Option<Duration>)> {
+        let now = self.micros_since_start();
+        let since = |at: u64| Duration::from_micros(now.saturating_sub(at));
+        let describe = |it: &Arc<ConnectionTableEntry>| {
+            (it.address, since(it.connected_at), Some(it.idle_since.load(Relaxed)).filter(|at| *at != UNSET).map(since))
+        };
+        self.lock_idle_index().by_idle_since.values().map(describe).collect()
+    }
+
     /// Waits until all connections are closed, admitting no new ones.
     pub(super) async fn wait_until_empty(&self) {
         let all = self.permits.acquire_many(self.connections_max + self.spare).await;

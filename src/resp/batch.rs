@@ -154,13 +154,17 @@ impl ShardBatch {
         let started = Instant::now();
         let deadline = started + port.timeout.duration;
         let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
+        let mut stages = None;
         let result = if shares_limits && !has_overflow {
             Box::pin(node.run_calls_or_undo(calls.clone(), deadline)).await
         } else if has_overflow {
             let outputs = Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await;
             outputs.map(|outputs| outputs.expect("it watches no keys"))
         } else {
-            node.run_calls(calls, consistency, deadline).await.map(|response| response.body)
+            node.run_calls(calls, consistency, deadline).await.map(|response| {
+                stages = response.stages;
+                response.body
+            })
         };
         let count = self.commands.len();
         let outcome = match result {
@@ -182,14 +186,14 @@ impl ShardBatch {
                 if let Some(tracking) = tracking {
                     tracking.count_own_writes(calls, outputs);
                 }
-                port.record_command_stats(calls, outputs, client, started.elapsed())
+                port.record_command_stats(calls, outputs, client, (started.elapsed(), stages))
             }
             ShardBatchOutcome::Failed(error) => {
                 let failed = |it: &PipelinedCall| {
                     RedisReply::from(port.request_error_to_redis_error(error, Some(it.slot), it.writes))
                 };
                 let outputs: Vec<_> = self.commands.iter().map(failed).collect();
-                port.record_command_stats(calls, &outputs, client, started.elapsed());
+                port.record_command_stats(calls, &outputs, client, (started.elapsed(), stages));
             }
             ShardBatchOutcome::TooLarge(_) => {}
         }

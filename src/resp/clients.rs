@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_cli::api::activity::{ClientProtocol, ClientView};
 use steadfast_codec::types::Database;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, subcommand_arity_error};
 use steadfast_state::entry::call::RedisReply;
@@ -156,6 +157,24 @@ impl RedisClientRegistry {
             }
         }
         Ok(report_reply(&lines))
+    }
+
+    pub(super) fn client_views(&self) -> Vec<ClientView> {
+        let now = self.now_ms();
+        let view = |client: &Arc<RedisClientInfo>| {
+            let details = client.lock_details();
+            ClientView {
+                protocol: ClientProtocol::Redis,
+                address: client.address.to_string(),
+                user: details.user.clone(),
+                name: Some(details.name.escape_ascii().to_string()).filter(|name| !name.is_empty()),
+                db: Some(details.db.number()),
+                age_ms: now.saturating_sub(client.connected_at),
+                idle_ms: Some(now.saturating_sub(client.last_request_at.load(Relaxed))),
+                command: Some(details.command.to_owned()).filter(|command| !command.is_empty()),
+            }
+        };
+        self.lock_clients().values().map(view).collect()
     }
 
     pub(super) fn client_info(&self, client: &RedisClientInfo) -> RedisReply {

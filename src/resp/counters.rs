@@ -1,4 +1,4 @@
-//! Call counts and latencies per command, for `INFO` and `LATENCY HISTOGRAM`.
+//! Call counts and latencies per command, for `INFO`, `LATENCY HISTOGRAM` and metrics.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_raft::latency::LatencyHistogram;
 use steadfast_state::commands::{CommandSpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
@@ -16,8 +17,6 @@ use super::reply::{count_reply, map_reply, text_reply};
 /// Most error codes that are counted apart, and the longest.
 const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_BYTES_MAX: usize = 32;
-/// Latency buckets, by the next power of two in microseconds; the last covers 35 minutes and more.
-const BUCKETS: usize = 32;
 
 /// Counters for each thread, so that commands on different threads share no lock.
 #[derive(Debug)]
@@ -31,9 +30,9 @@ pub(super) struct CommandCounters {
     connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
     hits: u64,
     misses: u64,
-    failures: u64,
+    pub(super) failures: u64,
     /// Those by error code.
-    failures_by_code: BTreeMap<String, u64>,
+    pub(super) failures_by_code: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -43,8 +42,7 @@ struct CommandLatencyStats {
     failed: u64,
     /// Calls that were refused before they ran, which `calls` leaves out.
     rejected: u64,
-    total_time: Duration,
-    buckets: [u64; BUCKETS],
+    latency: LatencyHistogram,
 }
 
 impl PerThreadCounters {
@@ -87,7 +85,7 @@ impl Default for CommandCounters {
 }
 
 impl CommandCounters {
-    fn add(&mut self, other: &Self) {
+    pub(super) fn add(&mut self, other: &Self) {
         self.commands.iter_mut().zip(&other.commands).for_each(|(sum, counted)| sum.add(counted));
         for (name, counted) in &other.connection_commands {
             self.connection_commands.entry(name).or_default().add(counted);
@@ -183,11 +181,22 @@ impl CommandCounters {
         counted.map(|(name, counted)| (name.to_ascii_lowercase(), counted))
     }
 
+    pub(super) fn calls_by_name(&self) -> impl Iterator<Item = (String, u64)> {
+        self.called_commands().map(|(name, counted)| (name, counted.calls + counted.rejected))
+    }
+
+    /// Returns the latency of commands on data. The others take no time, or wait for something on purpose.
+    pub(super) fn data_latency(&self) -> LatencyHistogram {
+        let mut sum = LatencyHistogram::default();
+        self.commands.iter().chain(self.connection_commands.get("EXEC")).for_each(|it| sum.add(&it.latency));
+        sum
+    }
+
     pub(super) fn latency_histogram(&self, names: &[Bytes]) -> RedisReply {
         let is_meant =
             |asked: &str| names.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(asked.as_bytes()));
         let of = |(name, counted): (String, &CommandLatencyStats)| {
-            let upto = counted.cumulative_buckets().map(|(us, calls)| (count_reply(us), count_reply(calls)));
+            let upto = counted.latency.cumulative_buckets().map(|(us, calls)| (count_reply(us), count_reply(calls)));
             let shown = [("calls", count_reply(counted.calls)), ("histogram_usec", RedisReply::Map(upto.collect()))];
             (text_reply(&name), map_reply(shown))
         };
@@ -212,8 +221,8 @@ impl CommandCounters {
     }
 
     pub(super) fn write_commandstats(&self, out: &mut String) {
-        for (name, CommandLatencyStats { calls, failed, rejected, total_time, .. }) in self.called_commands() {
-            let us = total_time.as_micros();
+        for (name, CommandLatencyStats { calls, failed, rejected, latency }) in self.called_commands() {
+            let us = latency.total_time.as_micros();
             #[expect(clippy::cast_precision_loss, reason = "it is shown with two digits")]
             let each = us as f64 / (*calls).max(1) as f64;
             write!(
@@ -239,32 +248,18 @@ impl CommandLatencyStats {
         self.calls += other.calls;
         self.failed += other.failed;
         self.rejected += other.rejected;
-        self.total_time += other.total_time;
-        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
+        self.latency.add(&other.latency);
     }
 
     fn record(&mut self, took: Duration) {
-        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
         self.calls += 1;
-        self.total_time += took;
-        self.buckets[bucket.min(BUCKETS - 1)] += 1;
-    }
-
-    /// Returns microseconds, ascending, and how many calls took that long or less.
-    fn cumulative_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
-        let mut calls = 0;
-        let buckets = self.buckets.iter().enumerate().filter(|(_, count)| 0 < **count);
-        buckets.map(move |(bucket, count)| {
-            calls += *count;
-            (1 << bucket, calls)
-        })
+        self.latency.record(took);
     }
 
     /// Returns the latency in microseconds at this quantile, given in thousandths.
     fn quantile_us(&self, thousandths: u64) -> u64 {
         let enough = |(_, calls): &(u64, u64)| self.calls * thousandths <= calls * 1_000;
-        self.cumulative_buckets().find(enough).map_or(0, |(us, _)| us)
+        self.latency.cumulative_buckets().find(enough).map_or(0, |(us, _)| us)
     }
 }
 

@@ -25,6 +25,7 @@
 //!     sentinel     the node that Sentinel clients are sent to
 //!     monitor      the commands that MONITOR shows
 //!     traffic      bytes received and sent
+//!   metrics      what all ports report to Prometheus and the console
 //!   commands     the table of the commands that are not data operations, and their handlers
 //!     command      how one is declared, checked and run
 //! ```
@@ -36,6 +37,7 @@ use tokio::io::AsyncWriteExt;
 
 pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
 pub(crate) use self::commands::normalize_acl_command_rule;
+pub(crate) use self::metrics::{RedisPorts, RedisTotals};
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};
 use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
 use crate::tls::MaybeTlsStream;
@@ -50,6 +52,7 @@ mod commands;
 mod connection;
 mod counters;
 mod dispatch;
+mod metrics;
 mod monitor;
 mod parser;
 mod pipeline;

@@ -61,7 +61,7 @@ pub(super) async fn execute_blocking(
         std::slice::from_ref(call),
         std::slice::from_ref(&reply),
         &session.client,
-        blocking.execution_time(),
+        (blocking.execution_time(), None),
     );
     Ok(reply)
 }

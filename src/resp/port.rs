@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use steadfast_codec::types::Slot;
-use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError};
+use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::BlockedClientQueues;
 use steadfast_raft::service::cross_shard::CallPlacement;
@@ -28,6 +28,7 @@ use crate::access::Authenticator;
 use crate::config::RedisTimeout;
 use crate::listener::{ConnectionLimitPolicy, ConnectionTable};
 use crate::memory::ClientMemoryPools;
+use crate::slow_request::RequestTiming;
 
 /// Most keys that blocked clients wait for, per connection that the port allows.
 const WAITS_PER_CONNECTION: usize = 10;
@@ -134,14 +135,14 @@ impl RedisPortState {
         calls: &[RedisCall],
         outputs: &[RedisReply],
         client: &RedisClientInfo,
-        took: Duration,
+        (took, stages): (Duration, Option<WriteTimings>),
     ) {
         let last = calls.last().and_then(|call| CommandSpec::by_number(call.operation));
         client.lock_details().command = last.map_or("", |operation| operation.name);
         self.counters.of_this_thread().count_batch(calls, outputs, took);
         if Duration::from_micros(self.slow_from_us.load(Relaxed)) <= took {
-            self.slow_commands()
-                .record_latency(calls, client, (self.node.wall_ms(), took), |call| self.crosses_shards(call));
+            let timing = RequestTiming { at_ms: self.node.wall_ms(), took, stages };
+            self.slow_commands().record_latency(calls, client, timing, |call| self.crosses_shards(call));
         }
     }
 

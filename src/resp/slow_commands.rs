@@ -5,15 +5,16 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_cli::api::activity::{ClientProtocol, SlowRequest};
 use steadfast_state::commands::args::parse_integer;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 
 use super::clients::RedisClientInfo;
 use super::reply::{count_reply, report_reply, text_reply};
+use crate::slow_request::{RequestTiming, SLOW_FROM, SLOWLOG_LEN_DEFAULT};
 
-/// Default slow log length, and how much of each command is kept.
-const SLOWLOG_LEN_DEFAULT: usize = 128;
+/// How much of each command is kept.
 const SLOWLOG_ARGS_MAX: usize = 32;
 const SLOWLOG_ARG_BYTES_MAX: usize = 128;
 const SLOWLOG_LEN_MAX: i64 = 10_000;
@@ -45,8 +46,7 @@ pub(super) struct SlowlogSettings {
 #[derive(Debug)]
 struct SlowlogEntry {
     id: i64,
-    at_ms: u64,
-    duration: Duration,
+    timing: RequestTiming,
     args: Vec<Bytes>,
     address: String,
     name: Bytes,
@@ -59,7 +59,11 @@ impl Default for SlowCommands {
             slow_count: 0,
             latency_history: VecDeque::new(),
             longest: Duration::ZERO,
-            settings: SlowlogSettings { slowlog_threshold_us: 10_000, slowlog_len_max: 128, latency_threshold_ms: 100 },
+            settings: SlowlogSettings {
+                slowlog_threshold_us: SLOW_FROM.subsec_micros().into(),
+                slowlog_len_max: 128,
+                latency_threshold_ms: 100,
+            },
         }
     }
 }
@@ -91,7 +95,7 @@ impl SlowCommands {
         &mut self,
         calls: &[RedisCall],
         client: &RedisClientInfo,
-        (at_ms, took): (u64, Duration),
+        timing @ RequestTiming { at_ms, took, .. }: RequestTiming,
         crosses_shards: impl Fn(&RedisCall) -> bool,
     ) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
@@ -103,7 +107,7 @@ impl SlowCommands {
             };
             let runs = calls.chunk_by(is_run);
             for call in runs.take(SLOWLOG_LEN_DEFAULT).map(|run| &run[0]) {
-                self.record_slowlog(slowlog_args(call.name(), &call.args, crosses_shards(call)), client, at_ms, took);
+                self.record_slowlog(slowlog_args(call.name(), &call.args, crosses_shards(call)), client, timing);
             }
         }
         if 0 < latency_threshold_ms && latency_threshold_ms.unsigned_abs() <= us / 1_000 {
@@ -122,14 +126,14 @@ impl SlowCommands {
     /// Records an `EXEC` across shards, if it was slow.
     pub(super) fn record_cross_shard_exec(&mut self, client: &RedisClientInfo, at_ms: u64, took: Duration) {
         if self.is_slow(took) {
-            self.record_slowlog(slowlog_args("EXEC", &[], true), client, at_ms, took);
+            self.record_slowlog(slowlog_args("EXEC", &[], true), client, RequestTiming { at_ms, took, stages: None });
         }
     }
 
-    fn record_slowlog(&mut self, args: Vec<Bytes>, client: &RedisClientInfo, at_ms: u64, duration: Duration) {
+    fn record_slowlog(&mut self, args: Vec<Bytes>, client: &RedisClientInfo, timing: RequestTiming) {
         let (id, address) = (self.slow_count, client.address().to_string());
         let name = client.lock_details().name.clone();
-        self.slow.push_front(SlowlogEntry { id, at_ms, duration, args, address, name });
+        self.slow.push_front(SlowlogEntry { id, timing, args, address, name });
         self.slow.truncate(usize::try_from(self.settings.slowlog_len_max).unwrap_or(SLOWLOG_LEN_DEFAULT));
         self.slow_count += 1;
     }
@@ -151,6 +155,15 @@ impl SlowCommands {
         let count = count.ok_or("count should be greater than or equal to -1")?;
         let latest = self.slow.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
         Ok(RedisReply::List(latest.map(SlowlogEntry::to_reply).collect()))
+    }
+
+    /// Returns the latest slow commands, as many as there are by default.
+    pub(super) fn slow_requests(&self) -> Vec<SlowRequest> {
+        let text = |arg: &Bytes| str::from_utf8(arg).map_or_else(|_| arg.escape_ascii().to_string(), str::to_owned);
+        let to_wire = |it: &SlowlogEntry| {
+            it.timing.to_wire(ClientProtocol::Redis, it.args.iter().map(text).collect(), it.address.clone())
+        };
+        self.slow.iter().take(SLOWLOG_LEN_DEFAULT).map(to_wire).collect()
     }
 
     pub(super) fn slow_log_len(&self) -> usize {
@@ -226,8 +239,8 @@ impl SlowlogEntry {
     fn to_reply(&self) -> RedisReply {
         RedisReply::List(vec![
             RedisReply::Integer(self.id),
-            count_reply(self.at_ms / 1_000),
-            count_reply(self.duration.as_micros()),
+            count_reply(self.timing.at_ms / 1_000),
+            count_reply(self.timing.took.as_micros()),
             RedisReply::List(self.args.iter().cloned().map(RedisReply::Bytes).collect()),
             text_reply(&self.address),
             RedisReply::Bytes(self.name.clone()),
@@ -260,6 +273,10 @@ mod tests {
         RedisClientRegistry::default().register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into())
     }
 
+    fn timing(at_ms: u64, took: Duration) -> RequestTiming {
+        RequestTiming { at_ms, took, stages: None }
+    }
+
     fn test_call(name: &'static str) -> RedisCall {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
         RedisCall::new(operation, vec![Bytes::from_static(b"k")])
@@ -275,7 +292,8 @@ mod tests {
     async fn latency_spikes_are_kept_one_per_second() {
         let (mut stats, client) = (SlowCommands::default(), test_client());
         for (at_ms, took_ms) in [(5_000, 99), (6_000, 100), (6_900, 300), (8_000, 200)] {
-            stats.record_latency(&[test_call("GET")], &client, (at_ms, Duration::from_millis(took_ms)), |_| false);
+            stats
+                .record_latency(&[test_call("GET")], &client, timing(at_ms, Duration::from_millis(took_ms)), |_| false);
         }
         assert_eq!(encode_as_resp2(&stats.latency_latest()), "*1 *4 $7 command :8 :200 :300");
         assert_eq!(encode_as_resp2(&stats.latency_history(&LATENCY_EVENT.into())), "*2 *2 :6 :300 *2 :8 :200");
@@ -297,11 +315,11 @@ mod tests {
     async fn slowlog_collapses_runs_of_a_constant_time_command_in_a_pipeline() {
         let (mut stats, client) = (SlowCommands::default(), test_client());
         let calls = ["GET", "GET", "SUNION", "SUNION", "HSET", "HSET"].map(test_call);
-        stats.record_latency(&calls, &client, (0, Duration::from_secs(1)), |_| false);
+        stats.record_latency(&calls, &client, timing(0, Duration::from_secs(1)), |_| false);
         let names: Vec<_> = stats.slow.iter().map(|slow| slow.args[0].clone()).collect();
         assert_eq!(names, ["HSET", "SUNION", "SUNION", "GET"]);
         assert_eq!(stats.settings_mut().set(b"slowlog-log-slower-than", b"0"), Some(()));
-        stats.record_latency(&calls, &client, (0, Duration::ZERO), |_| false);
+        stats.record_latency(&calls, &client, timing(0, Duration::ZERO), |_| false);
         assert_eq!(stats.slow.len(), 4 + 6);
     }
 
@@ -309,7 +327,7 @@ mod tests {
     async fn slowlog_threshold_is_configurable() {
         let (mut stats, client) = (SlowCommands::default(), test_client());
         let slow = |stats: &mut SlowCommands, us| {
-            stats.record_latency(&[test_call("GET")], &client, (0, Duration::from_micros(us)), |_| false);
+            stats.record_latency(&[test_call("GET")], &client, timing(0, Duration::from_micros(us)), |_| false);
             stats.slow.len()
         };
         assert_eq!((slow(&mut stats, 9_999), slow(&mut stats, 10_000)), (0, 1));

@@ -6,7 +6,7 @@ use super::{RepoFile, assert_no_violations, files_with_suffix, is_identifier_cha
 
 /// The top-level modules of a crate, from the bottom up. Each may use only those before it.
 const LAYERS: &[(&str, &str)] = &[
-    ("raft/src/", "mutant sys backup wal snapshot transport replica node routing cluster service"),
+    ("raft/src/", "latency mutant sys backup wal snapshot transport replica node routing cluster service"),
     (
         "raft/state/src/",
         "failure entry limit context values sessions idempotency keyspace permissions commands machine",

@@ -134,3 +134,12 @@ impl fmt::Debug for NewToken {
         f.write_str("NewToken(secret)")
     }
 }
+
+/// The response to `GET /v1/whoami`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Identity {
+    /// Who has logged in. Null where no login is required.
+    pub user: Option<String>,
+    /// Whether they may do everything.
+    pub admin: bool,
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use super::escape;
+use super::problems::LOST_QUORUM_ADVICE;
 use super::report::{ClusterHealthVerdict, ClusterReport, NodeSummary, OngoingOperationNotice, ShardSummary};
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
@@ -49,13 +50,10 @@ pub(super) fn write_cluster_status(
 }
 
 fn hint_for(report: &ClusterReport) -> Option<&'static str> {
-    let (lacks_quorum, has_three) = (
-        report.shards.iter().any(|shard| !shard.voters.is_empty() && shard.voters_up.len() <= shard.voters.len() / 2),
-        report.shards.iter().any(|shard| shard.id != 0 && shard.voters.len() == 3),
-    );
-    if lacks_quorum {
-        return Some("start the nodes that are down; if their data is lost for good: steadfast cluster recover --help");
+    if report.lacks_quorum() {
+        return Some(LOST_QUORUM_ADVICE);
     }
+    let has_three = report.shards.iter().any(|shard| shard.id != 0 && shard.voters.len() == 3);
     let could_have_five = 5 <= report.nodes.iter().filter(|node| node.well).count() && report.notices.is_empty();
     (has_three && could_have_five).then_some("to survive the loss of two nodes: steadfast cluster replicas 5")
 }

@@ -15,6 +15,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::membership::{describe_operation_state, describe_remaining_work};
@@ -38,7 +39,7 @@ pub struct EndpointStatusResult {
 }
 
 /// The cluster's status.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ClusterReport {
     /// The verdict in one word.
     pub verdict: ClusterHealthVerdict,
@@ -64,7 +65,7 @@ pub struct ClusterReport {
 }
 
 /// How the cluster is, in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterHealthVerdict {
     /// Every node is up and ready, and every shard is led.
@@ -77,10 +78,11 @@ pub enum ClusterHealthVerdict {
     NotFounded,
     /// The nodes that answered belong to different clusters.
     Mixed,
+    /// No node answered.
     Unreachable,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct NodeSummary {
     pub id: u32,
     /// Whether it answered, or was heard of just now.
@@ -105,7 +107,7 @@ pub struct NodeSummary {
     pub certificate_days: Option<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ShardSummary {
     pub id: u32,
     /// The node that leads it, confirmed by a majority just now.
@@ -129,7 +131,7 @@ pub struct ShardSummary {
 }
 
 /// A replica, as it reports itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ReplicaSummary {
     pub role: Role,
     /// The leader, as it knows it.
@@ -144,7 +146,7 @@ pub struct ReplicaSummary {
     pub bytes: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct UnresponsiveEndpoint {
     pub endpoint: String,
     pub why: String,
@@ -166,7 +168,7 @@ impl ClusterReport {
     }
 
     /// Merges the views with second-hand reports on the shards of nodes that did not respond.
-    pub(crate) fn from_status_and_peer_reports(witnesses: Vec<EndpointStatusResult>, heard: &[ShardsView]) -> Self {
+    pub fn from_status_and_peer_reports(witnesses: Vec<EndpointStatusResult>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
         let mut strangers = 0;
@@ -206,7 +208,7 @@ impl ClusterReport {
     }
 
     /// Adds the reasons and progress of recent operations, given oldest first.
-    pub(crate) fn add_operation_notices(&mut self, operations: &[Operation]) {
+    pub fn add_operation_notices(&mut self, operations: &[Operation]) {
         self.notices = collect_notices(&self.nodes, self.paused, operations);
     }
 
@@ -509,7 +511,7 @@ fn term_number(term: &str) -> u64 {
 }
 
 /// A running operation or a standing setting.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct OngoingOperationNotice {
     pub what: String,
     /// What to type next.

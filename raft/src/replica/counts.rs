@@ -1,15 +1,19 @@
 //! A shard's metrics, updated per entry or round, never per command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
+use steadfast_codec::types::LeaderTerm;
 use steadfast_state::entry::namespace::NamespaceTable;
+use tokio::time::Instant;
 
 use super::Shard;
+
+const ELECTIONS_KEPT: usize = 32;
 
 /// Counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +79,7 @@ pub(crate) struct ShardCounters {
     hits: AtomicU64,
     misses: AtomicU64,
     leader_changes: AtomicU64,
+    elections: Mutex<VecDeque<(Instant, LeaderTerm)>>,
     lock_namespace_hits_and_misses: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
@@ -150,15 +155,27 @@ impl ShardCounters {
     }
 }
 
+impl Shard {
+    /// Returns when this replica learnt of each of its latest leaders.
+    pub(crate) fn recent_elections(&self) -> VecDeque<(Instant, LeaderTerm)> {
+        self.inner.counts.elections.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
 /// Runs until the shard stops.
 pub(crate) async fn count_leader_changes(shard: Shard) {
     let mut leader = shard.leadership().leader;
     loop {
         shard.wait_leadership_change().await;
-        let now = shard.leadership().leader;
-        if now.is_some() && now != leader {
-            leader = now;
+        let now = shard.leadership();
+        if now.leader.is_some() && now.leader != leader {
+            leader = now.leader;
             shard.inner.counts.leader_changes.fetch_add(1, Ordering::Relaxed);
+            let mut elections = shard.inner.counts.elections.lock().unwrap_or_else(PoisonError::into_inner);
+            if elections.len() == ELECTIONS_KEPT {
+                elections.pop_front();
+            }
+            elections.push_back((Instant::now(), now.term));
         }
     }
 }

@@ -169,7 +169,8 @@ impl ReadQuery for Vec<RedisCall> {
     }
 
     fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]> {
-        self[index].keys()
+        let call = &self[index];
+        call.keys().filter(|_| !call.is_probe())
     }
 
     fn db(&self, index: usize) -> Database {
@@ -177,7 +178,7 @@ impl ReadQuery for Vec<RedisCall> {
     }
 
     fn is_counted(&self, index: usize) -> bool {
-        self[index].name() != KEYVERSION.name
+        self[index].name() != KEYVERSION.name && !self[index].is_probe()
     }
 
     fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {

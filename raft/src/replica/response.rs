@@ -12,7 +12,7 @@ pub struct ShardResponse<T> {
     pub header: ResponseHeader,
     /// How fresh that is.
     pub guarantee: FreshnessGuarantee,
-    /// Where the time of a write went, if the shard is led by the node that was asked.
+    /// Where the time of a write went at its leader. Leaders before release 0.3 do not pass that on.
     pub stages: Option<WriteTimings>,
     /// What was asked for.
     pub body: T,

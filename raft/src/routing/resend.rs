@@ -31,7 +31,7 @@ use super::RequestRouter;
 use super::forward::{expect_tag, request_tag, response_tag};
 use super::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
-use crate::node::api::{ForwardingMode, FreshnessGuarantee, RequestError, ShardResponse};
+use crate::node::api::{ForwardingMode, FreshnessGuarantee, RequestError, ShardResponse, WriteTimings};
 use crate::replica::Shard;
 use crate::replica::outcomes::WriteOutcome;
 use crate::replica::write::tags::TermTag;
@@ -196,10 +196,16 @@ impl ShardRequest for TaggedWrite<&WriteRequest> {
 
     fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
         self.request.encode_response(response, out);
+        let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        response.stages.map(|it| (micros(it.queue), micros(it.commit))).put(out);
     }
 
     fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
-        self.request.decode_response(tag, input)
+        let response = self.request.decode_response(tag, input)?;
+        let micros = |us: u32| Duration::from_micros(us.into());
+        let stages = input.read::<Option<_>>()?;
+        let stages = stages.map(|(queue, commit)| WriteTimings { queue: micros(queue), commit: micros(commit) });
+        Ok(ShardResponse { stages, ..response })
     }
 }
 

@@ -113,6 +113,8 @@ impl NodeInner {
             PeerRequestKind::StateHash => {
                 Box::pin(ready(self.replica_or_refuse(group).and_then(|it| it.handle_hash_request(body))))
             }
+            PeerRequestKind::ProbeHistory => Box::pin(ready(self.probe.handle_history_request(body))),
+            PeerRequestKind::Inspect => Box::pin(self.handle_inspection(body)),
             PeerRequestKind::Exchange | PeerRequestKind::Sightings => {
                 let text = format!("{kind:?} is not served here");
                 Box::pin(ready(Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text))))

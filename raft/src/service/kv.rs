@@ -131,7 +131,7 @@ impl Node {
         self.inner.router.route_and_serve_with_retries(request, self.forwarding, deadline)
     }
 
-    pub(super) fn new_batch_context(&self) -> BatchExecutionContext {
+    pub(crate) fn new_batch_context(&self) -> BatchExecutionContext {
         let release = self.cluster_release();
         let value_bytes_max =
             if release < ReleaseVersion::V0_3 { 0 } else { self.tuning().request_limits.value_bytes_max };

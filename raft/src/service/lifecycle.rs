@@ -192,6 +192,8 @@ impl NodeInner {
             known_scripts: Default::default(),
             views: CollectionViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyTurns::default(),
+            probe: Default::default(),
+            inspection_handler: Default::default(),
             upload_bytes: Semaphore::new(ctx().config.settings.request_limits.request_bytes_max),
             writer: Mutex::default(),
         }

@@ -11,10 +11,12 @@ pub mod call;
 pub mod cross_shard;
 pub mod cursors;
 pub(crate) mod dispatch;
+pub mod inspect;
 pub(crate) mod kv;
 pub mod large_replies;
 pub(crate) mod lifecycle;
 pub mod modifiers;
+pub mod probe;
 pub mod pubsub;
 pub mod restore;
 pub(crate) mod scan;
@@ -28,15 +30,17 @@ pub mod walk;
 pub mod watch;
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use steadfast_codec::types::ClusterId;
 use tokio::sync::Semaphore;
 
 use self::cross_shard::KnownScripts;
+use self::inspect::InspectionHandler;
 use self::large_replies::LargeReplyTurns;
 use self::lifecycle::WalWriterHandle;
 use self::modifiers::WriteModifiers;
+use self::probe::Probe;
 use self::pubsub::PubSubBroker;
 use self::scripts::ScriptCache;
 use self::views::CollectionViewStore;
@@ -77,6 +81,8 @@ pub(crate) struct NodeInner {
     pub(crate) known_scripts: KnownScripts,
     pub(crate) views: CollectionViewStore,
     pub(crate) large_replies: LargeReplyTurns,
+    pub(crate) probe: Probe,
+    pub(crate) inspection_handler: OnceLock<InspectionHandler>,
     /// A permit for each byte that this node may upload at once.
     pub(crate) upload_bytes: Semaphore,
     pub(crate) writer: Mutex<Option<WalWriterHandle>>,

@@ -8,9 +8,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use steadfast_codec::types::{Database, ShardId};
+use steadfast_codec::types::{Database, LeaderTerm, ShardId};
 use steadfast_state::keyspace::usage::KeyTotals;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Node;
 use crate::cluster::status::cache::{
@@ -77,7 +77,19 @@ impl Node {
         let peers = monitor.ctx.transport().peers().into_iter();
         let peers = peers.filter_map(|peer| Some((peer.node_id(), monitor.why_peer_unready(&peer)?)));
         let own = monitor.why_not_ready().map(|why| (monitor.ctx.node_id(), why));
-        UnreadyNodesAndWarnings { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
+        let warnings = self.probe_warning().into_iter().chain(monitor.warnings()).collect();
+        UnreadyNodesAndWarnings { unready: peers.chain(own).collect(), warnings }
+    }
+
+    /// Returns the latest changes of leader that the replicas here have seen, oldest first.
+    pub fn recent_elections(&self) -> Vec<(Instant, ShardId, LeaderTerm)> {
+        let of_shard = |shard: &Shard| {
+            let id = shard.group().shard;
+            shard.recent_elections().into_iter().map(move |(at, term)| (at, id, term))
+        };
+        let mut elections: Vec<_> = self.inner.replicas.all().iter().flat_map(of_shard).collect();
+        elections.sort();
+        elections
     }
 
     /// Tells the peers at which ports this node serves clients. Only the first call counts.
@@ -164,6 +176,16 @@ impl Node {
         sum
     }
 
+    /// Returns for each local replica whether it leads, and how many keys it has evicted since the start.
+    pub fn evictions_by_shard(&self) -> BTreeMap<ShardId, (bool, u64)> {
+        self.local_data_shards().iter().map(|it| (it.group().shard, (it.is_leader(), it.stats().evicted))).collect()
+    }
+
+    /// Returns the size of the data in all local replicas.
+    pub fn data_bytes(&self) -> u64 {
+        self.inner.replicas.state_bytes()
+    }
+
     /// Returns per namespace this node's reads, and the keys of the shards that it leads.
     pub fn namespace_counts(&self) -> BTreeMap<String, NamespaceCacheStats> {
         let mut sums = BTreeMap::<String, NamespaceCacheStats>::new();
@@ -196,7 +218,7 @@ impl Node {
     pub fn memory_usage_by_part(&self) -> Vec<(&'static str, u64)> {
         let shards = self.local_data_shards();
         vec![
-            ("data", self.inner.replicas.state_bytes()),
+            ("data", self.data_bytes()),
             ("sessions", shards.iter().map(|it| it.read_applied_state().state.sessions().bytes()).sum()),
             ("idempotency", shards.iter().map(|it| it.read_applied_state().state.idempotency().bytes()).sum()),
             ("log", self.inner.ctx.directory.wal().stats().memory_bytes),
@@ -222,6 +244,7 @@ impl Node {
         registry.register("last_backup_timestamp_seconds", help, ConstGauge::new(backup_at.0 / 1_000));
         self.inner.monitor.register_histograms(&mut registry);
         self.inner.router.coordinator.stats.register(&mut registry);
+        self.inner.probe.register_metrics(&mut registry);
         self.register_namespace_metrics(&mut registry);
         let mut text = String::new();
         encode(&mut text, &registry).expect("a string takes what is written to it");

@@ -49,6 +49,7 @@ mod heavy;
 mod membership;
 mod namespaces;
 mod paging;
+mod probe;
 mod reads;
 mod replicas;
 mod reports;

@@ -101,6 +101,10 @@ pub enum PeerRequestKind {
     View = 44,
     /// What was the hash of your replica of this group after this entry? Since release 0.3.
     StateHash = 45,
+    /// Which operations has your correctness probe made lately? Since release 0.3.
+    ProbeHistory = 46,
+    /// A protocol's question about that node. Since release 0.3.
+    Inspect = 47,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
@@ -110,7 +114,7 @@ pub enum PeerRequestKind {
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 30] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -136,6 +140,8 @@ impl PeerRequestKind {
         Self::Cursor,
         Self::View,
         Self::StateHash,
+        Self::ProbeHistory,
+        Self::Inspect,
         Self::Claim,
         Self::Release,
         Self::InitializeGroup,

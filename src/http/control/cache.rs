@@ -22,7 +22,8 @@ use crate::http::response::{HttpHandlerResult, json_response};
 
 const KEYS_DEFAULT: usize = 20;
 
-pub(in crate::http) fn handle_cache_stats(app: &HttpSharedState) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
+    QueryParams::parse(uri, &[QueryParam::Node])?;
     let node = &app.node;
     let counts = node.cache_stats();
     let namespaces = node.namespace_counts().into_iter().map(|(name, counts)| {
@@ -44,12 +45,8 @@ pub(in crate::http) fn handle_cache_stats(app: &HttpSharedState) -> HttpHandlerR
     Ok(json_response(StatusCode::OK, &view))
 }
 
-pub(in crate::http) async fn handle_top_keys(
-    app: &HttpSharedState,
-    _: &HttpConnectionContext,
-    request: Request,
-) -> HttpHandlerResult {
-    let (rank, count) = parse_top_keys_query(request.uri())?;
+pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
+    let (rank, count) = parse_top_keys_query(uri)?;
     let top = app.node.top_keys(rank, count).await;
     let key = |it: &steadfast_raft::cluster::status::cache::RankedKey| {
         let (key, key64) = text_or_base64(it.key.as_bytes());
@@ -59,7 +56,7 @@ pub(in crate::http) async fn handle_top_keys(
 }
 
 fn parse_top_keys_query(uri: &Uri) -> Result<(TopKeysMetric, usize), Box<Problem>> {
-    let query = QueryParams::parse(uri, &[QueryParam::By, QueryParam::Limit])?;
+    let query = QueryParams::parse(uri, &[QueryParam::By, QueryParam::Limit, QueryParam::Node])?;
     let refuse = |detail: String| {
         let hint = "GET /v1/cache/keys?by=bytes&limit=20, or by=uses";
         ErrorCode::BadParameter.with_title("Invalid key ranking", detail, hint)

@@ -297,7 +297,7 @@ fn blocked_to_wire(blocked: &plan::PlacementBlockingShard) -> Blocked {
     Blocked { shard: blocked.shard.0, why: blocked.why.clone() }
 }
 
-fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
+pub(super) fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
     let MembershipOperationProgress { operation, record, changes_left, bytes_left, stall_reason, warnings } = progress;
     let (kind, replaces, peer) = match &record.request {
         Requested::Add { addresses, .. } => (Kind::Add, None, Some(&addresses.peer)),

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
-use steadfast_cli::api::cluster::Version;
+use steadfast_cli::api::cluster::{ClusterView, Version};
 use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::{many, txn};
 use steadfast_codec::limits;
@@ -18,11 +18,12 @@ use super::app::{HttpConnectionContext, HttpSharedState};
 use super::head;
 use super::metrics::{MemoryAndCertExpiryGauges, MetricsFormat};
 use super::problem::{self, ErrorCode};
-use super::query::QueryParams;
+use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, json_response};
 use crate::listener::WRITE_TIMEOUT;
 use crate::tls::TlsContext;
 
+pub(super) mod activity;
 pub(super) mod backup;
 pub(super) mod cache;
 pub(super) mod init;
@@ -31,6 +32,7 @@ pub(super) mod membership;
 pub(super) mod namespaces;
 mod setting;
 pub(super) mod shards;
+pub(super) mod status;
 pub(super) mod users;
 mod view;
 
@@ -52,7 +54,7 @@ pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, r
     let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_usage_by_part());
     memory_parts.push(("requests", memory.requests_held_bytes()));
     let holdings = MemoryAndCertExpiryGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
-    let body = app.metrics.render(&app.node.render_metrics(), &holdings, format);
+    let body = app.metrics.render(&app.node.render_metrics(), &holdings, &app.activity.redis_ports, format);
     Ok(([("content-type", format.content_type())], body).into_response())
 }
 
@@ -74,11 +76,14 @@ pub(super) fn handle_routing(app: &HttpSharedState) -> HttpHandlerResult {
     Ok(json_response(StatusCode::OK, &view::routing_to_wire(&app.node.routing_info())))
 }
 
-pub(super) fn handle_cluster_status(app: &HttpSharedState) -> HttpHandlerResult {
-    let certificate_days = app.tls.as_ref().map(TlsContext::days_left);
-    let node = &app.node;
-    let view = view::status_to_wire(&node.status(), &node.cluster_problems(), node.why_not_ready(), certificate_days);
-    Ok(json_response(StatusCode::OK, &view))
+pub(super) async fn handle_cluster_view(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
+    QueryParams::parse(uri, &[QueryParam::Node])?;
+    Ok(json_response(StatusCode::OK, &local_view(app)))
+}
+
+fn local_view(app: &HttpSharedState) -> ClusterView {
+    let (node, certificate_days) = (&app.node, app.tls.as_ref().map(TlsContext::days_left));
+    view::status_to_wire(&node.status(), &node.cluster_problems(), node.why_not_ready(), certificate_days)
 }
 
 pub(super) fn list_nodes(app: &HttpSharedState) -> HttpHandlerResult {

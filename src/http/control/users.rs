@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use percent_encoding::percent_decode_str;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::users::{
-    GrantView, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
+    GrantView, Identity, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
 };
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
@@ -26,6 +26,12 @@ const USER_EXAMPLE: &str = "send {\"roles\": [\"shop\"], \"password\": \"...\"} 
 const TOKEN_EXAMPLE: &str = "send {} or {\"ttl\": \"90d\", \"overlap\": \"1h\"} as application/json";
 
 /// Shows users and roles, as this node knows them.
+pub(in crate::http) fn handle_whoami(app: &HttpSharedState) -> HttpHandlerResult {
+    let user = app.login.as_ref().and_then(|login| login.actor.user.clone());
+    let admin = matches!(app.node.caller_rights_if_restricted(), Ok(None));
+    Ok(json_response(StatusCode::OK, &Identity { user, admin }))
+}
+
 pub(in crate::http) fn handle_list_users(app: &HttpSharedState) -> HttpHandlerResult {
     let unknown = |why| request_error_to_problem(&RequestError::NotApplied(why), ReadOrWrite::Read, &app.node.status());
     Ok(json_response(StatusCode::OK, &users_to_wire(app, &*app.node.users().map_err(unknown)?)))

@@ -376,6 +376,8 @@ where
         | PeerRequestKind::Cursor
         | PeerRequestKind::View
         | PeerRequestKind::StateHash
+        | PeerRequestKind::ProbeHistory
+        | PeerRequestKind::Inspect
         | PeerRequestKind::Claim
         | PeerRequestKind::Release
         | PeerRequestKind::InitializeGroup => {

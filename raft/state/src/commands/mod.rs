@@ -40,6 +40,7 @@ pub mod nulls;
 pub mod number;
 pub mod paged;
 mod permissions;
+mod probe;
 pub(crate) mod request;
 pub mod scan;
 pub mod script;
@@ -411,7 +412,7 @@ impl CommandSpec {
 
     #[inline]
     pub fn by_number(number: u16) -> Option<&'static Self> {
-        OPERATIONS.get(usize::from(number).checked_sub(1)?).copied()
+        OPERATIONS.get(usize::from(number).checked_sub(1)?).copied().or_else(|| probe::by_number(number))
     }
 
     #[inline]
@@ -502,7 +503,8 @@ pub fn validate_call_within(
     let fits = || operation.keys == KeySpec::SECOND || CommandArity::from_synopsis(operation.synopsis).accepts(words);
     parsed.map_err(|why| if fits() { why } else { args.arity_error() })?;
     args.expect_end()?;
-    let needed = OPERATION_RELEASES[usize::from(call.operation) - 1].max(args.required_release());
+    let added_in = OPERATION_RELEASES.get(usize::from(call.operation) - 1).unwrap_or(&ReleaseVersion::V0_3);
+    let needed = args.required_release().max(*added_in);
     // Requests wait for 0.2 by themselves, since a new cluster begins without it.
     if release.max(ReleaseVersion::V0_2) < needed {
         let why = format!(

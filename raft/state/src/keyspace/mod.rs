@@ -127,6 +127,7 @@ pub struct Keyspace {
     /// Empty except in one shard.
     pub(crate) sessions: SessionTable,
     pub(crate) idempotency: IdempotencyTable,
+    pub(crate) probe_counter: u64,
 }
 
 impl Keyspace {

@@ -3,7 +3,7 @@
 
 use steadfast_codec::types::Revision;
 
-use super::{AppliedKeyChanges, Keyspace};
+use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::session::{SessionCommand, SessionError, SessionResult};
 
@@ -25,5 +25,13 @@ impl Keyspace {
     pub(crate) fn put_coordinators_record(&mut self, record: &IdempotencyRecord) {
         self.idempotency.put(record);
         self.applied.0 += 1;
+    }
+}
+
+impl KeyspaceWriteView<'_> {
+    /// This one is no mutation: clients would see it in revisions.
+    pub(crate) fn increment_probe_counter(&mut self) -> u64 {
+        self.keyspace.probe_counter += 1;
+        self.keyspace.probe_counter
     }
 }

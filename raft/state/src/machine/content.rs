@@ -7,7 +7,7 @@
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
 //!             | last commit id | commits of shard 0 | option prepared part | its pieces u32
 //!             since version 9: | last session id | last check for expiry: time, term | available since | records u32
-//!             | idempotency records u32
+//!             | idempotency records u32 | the probe's counter u64
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
@@ -28,7 +28,7 @@
 //! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
-//! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a backup, a restore or a
+//! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a probe, a backup, a restore or a
 //! change of the replica count, and while there are idempotency records.
 //! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
@@ -90,7 +90,8 @@ impl ShardStateMachine {
         let is_latest = ReleaseVersion::V0_3 <= self.keyspace.release() || !self.uploads.is_empty();
         let sessions = &self.keyspace.sessions;
         let idempotency_records = self.keyspace.idempotency.encoded_records();
-        let version = if !sessions.is_unused() || 0 < idempotency_records.len() || self.meta.needs_version_9() {
+        let has_tables = !sessions.is_unused() || 0 < idempotency_records.len() || 0 < self.keyspace.probe_counter;
+        let version = if has_tables || self.meta.needs_version_9() {
             CONTENT_VERSION
         } else if is_latest || !self.two_phase.is_unused() {
             CONTENT_VERSION_TWO_PHASE
@@ -126,6 +127,7 @@ impl ShardStateMachine {
             sessions.header.put(&mut buffer);
             buffer.put_len32(sessions.records.iter().len());
             buffer.put_len32(idempotency_records.len());
+            self.keyspace.probe_counter.put(&mut buffer);
         }
         SnapshotChunkEncoder {
             buffer,
@@ -358,6 +360,7 @@ impl SnapshotStateLoader {
         if CONTENT_VERSION_TWO_PHASE < version {
             (state.keyspace.sessions.header, self.session_records_left, self.idempotency_records_left) =
                 input.read()?;
+            state.keyspace.probe_counter = input.read()?;
         }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();

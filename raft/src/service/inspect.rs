@@ -1,0 +1,60 @@
+//! Lets a node ask what another reports about itself, so that one address is enough to see a whole cluster. Questions
+//! and answers are the protocol's own; this only carries them.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, NodeId};
+use tokio::time::{Instant, timeout};
+
+use super::{Node, NodeInner};
+use crate::node::is_age_within;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+
+/// An answer may take long, but a peer that is alive is heard from meanwhile.
+const SILENCE_MAX: Duration = Duration::from_millis(1_500);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Answers a peer's question. `None`: it cannot.
+pub type InspectionHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
+
+impl Node {
+    pub fn id(&self) -> NodeId {
+        self.inner.ctx.node_id()
+    }
+
+    /// Only the first call counts.
+    pub fn set_inspection_handler(&self, handler: InspectionHandler) {
+        self.inner.inspection_handler.get_or_init(|| handler);
+    }
+
+    /// Returns a peer's answer, or why there is none.
+    pub async fn inspect_peer(&self, node: NodeId, question: Bytes) -> Result<Bytes, String> {
+        let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
+        if peer.is_connected() && !peer.supports_health_reports() {
+            return Err("it runs a release before 0.3".into());
+        }
+        let answer = peer.request(PeerRequestKind::Inspect, GroupId::default(), question);
+        let (mut answer, started) = (pin!(answer.map_err(|error| error.to_string())?), Instant::now());
+        while started.elapsed() < limits::TIMEOUT_MAX {
+            if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
+                return answer.map_err(|error| error.to_string());
+            }
+            if !is_age_within(peer.heard_ms_ago(), SILENCE_MAX) {
+                break;
+            }
+        }
+        Err("it does not respond".into())
+    }
+}
+
+impl NodeInner {
+    pub(super) async fn handle_inspection(self: Arc<Self>, question: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        let refusal = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "it cannot answer that now");
+        self.inspection_handler.get().ok_or_else(refusal)?(question).await.ok_or_else(refusal)
+    }
+}

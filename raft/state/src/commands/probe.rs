@@ -1,0 +1,59 @@
+//! The counter that the correctness probe reads and increments, one in each shard (decision 42).
+//!
+//! Its operations take the path of any other, but have no name by which a client could call them. The counter is kept
+//! beside the keys, so it is never listed, evicted, flushed or exported, and it changes no revision.
+
+use bytes::Bytes;
+use steadfast_codec::types::Database;
+
+use super::cost::CommandCost;
+use super::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::{RedisCall, RedisReply};
+use crate::permissions::AclCategory;
+
+/// Their numbers in the log, far above those of the listed operations. Since release 0.3.
+const READ_NUMBER: u16 = 0x8000;
+const INCREMENT_NUMBER: u16 = 0x8001;
+
+const READ: CommandSpec = CommandSpec {
+    name: "PROBE.GET",
+    synopsis: "key",
+    summary: "Returns the probe's counter in the shard of a key.",
+    category: AclCategory::Admin,
+    keys: KeySpec::FIRST,
+    cost: CommandCost::ARGUMENTS.short_reply(),
+    handler: CommandHandler::Read(|args| {
+        args.next_key()?;
+        args.read(|view| Ok(RedisReply::Integer(view.stored_keyspace().probe_counter.cast_signed())))
+    }),
+};
+
+const INCREMENT: CommandSpec = CommandSpec {
+    name: "PROBE.INCR",
+    summary: "Increments that counter.",
+    handler: CommandHandler::Write(|args| {
+        args.next_key()?;
+        args.write(|edit| Ok(RedisReply::Integer(edit.increment_probe_counter().cast_signed())))
+    }),
+    ..READ
+};
+
+pub(super) fn by_number(number: u16) -> Option<&'static CommandSpec> {
+    match number {
+        READ_NUMBER => Some(&READ),
+        INCREMENT_NUMBER => Some(&INCREMENT),
+        _ => None,
+    }
+}
+
+impl RedisCall {
+    /// Returns a call of the probe. The key only selects the shard.
+    pub fn probe(key: Bytes, increments: bool) -> Self {
+        let operation = if increments { INCREMENT_NUMBER } else { READ_NUMBER };
+        Self { operation, db: Database::default(), args: vec![key] }
+    }
+
+    pub fn is_probe(&self) -> bool {
+        by_number(self.operation).is_some()
+    }
+}

@@ -1,0 +1,53 @@
+//! The cluster's verdict, from the views of all nodes that this one reaches.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use futures_util::future::join_all;
+use steadfast_cli::api::cluster::{ClusterView, NodeView};
+use steadfast_cli::output::{ClusterReport, EndpointStatusResult};
+use steadfast_codec::types::NodeId;
+use tokio::time::timeout;
+
+use super::membership::operation_to_wire;
+use super::{local_view, view};
+use crate::http::app::{HttpConnectionContext, HttpSharedState};
+use crate::http::peers;
+use crate::http::query::QueryParams;
+use crate::http::response::{HttpHandlerResult, json_response};
+
+/// A node that takes longer is judged by what it last reported.
+const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(in crate::http) async fn handle_verdict(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    QueryParams::parse(request.uri(), &[])?;
+    let own = local_view(app);
+    let others = own.nodes.iter().filter(|node| Some(node.id) != own.node);
+    let mut views = join_all(others.map(|node| fetch_view(app, node))).await;
+    let (node, endpoint) = (own.node, own.nodes.iter().find(|it| Some(it.id) == own.node).map(endpoint_of));
+    views.push(EndpointStatusResult { endpoint: endpoint.unwrap_or_default(), view: Ok(local_view(app)) });
+    let reported = view::shards_to_wire(&app.node.status(), &app.node.shard_reports());
+    let mut report = ClusterReport::from_status_and_peer_reports(views, &[reported]);
+    report.add_operation_notices(&app.node.membership_operations().iter().map(operation_to_wire).collect::<Vec<_>>());
+    Ok(json_response(StatusCode::OK, &report.into_status(node)))
+}
+
+async fn fetch_view(app: &HttpSharedState, node: &NodeView) -> EndpointStatusResult {
+    let fetching = async {
+        let body = peers::fetch(app, NodeId(node.id), "/v1/cluster").await.map_err(|problem| problem.detail)?;
+        serde_json::from_slice::<ClusterView>(&body).map_err(|error| error.to_string())
+    };
+    // A silent node is not waited for, or the console would be slow just when it is needed.
+    let patience = if node.is_heard() { VIEW_TIMEOUT } else { Duration::ZERO };
+    let view = timeout(patience, fetching).await.unwrap_or_else(|_| Err("no response in time".to_owned()));
+    EndpointStatusResult { endpoint: endpoint_of(node), view }
+}
+
+fn endpoint_of(node: &NodeView) -> String {
+    node.http.clone().unwrap_or_else(|| node.peer.clone())
+}
