@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
+use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -31,7 +32,9 @@ fn read_line(child: &mut Child) -> String {
 
 /// Returns its exit code, once it and all that share its output have ended.
 fn exit_code(mut child: Child) -> Option<i32> {
-    child.stdout.take().expect("it is piped").read_to_end(&mut Vec::new()).expect("it can be read");
+    let mut output = child.stdout.take().expect("it is piped");
+    let reader = thread::spawn(move || output.read_to_end(&mut Vec::new()).expect("it can be read"));
+    eventually("the command and its children have ended", || reader.is_finished().then_some(()));
     child.wait().expect("it was started").code()
 }
 
@@ -189,7 +192,7 @@ fn command_and_its_children_end_when_the_lock_is_released_or_its_wrapper_is_kill
     let mut holder = spawn(&cluster, "lock job --ttl 5s", script);
     read_line(&mut holder);
     let _input = holder.stdin.take();
-    // It passes a signal on only once it has started all that it needs.
+    // It passes a signal on only once it has started all that it needs, which must survive that signal.
     kill_process(Pid::from_child(&holder), Signal::USR1).expect("it runs");
     assert_eq!(read_line(&mut holder), "signalled");
     holder.kill().expect("it runs");

@@ -31,8 +31,8 @@ const TERMINATE_DIVISOR: u32 = 4;
 const KILL_DIVISOR: u32 = 20;
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Kills its process group when its input closes.
-const WATCHDOG_SCRIPT: &str = "trap '' INT TERM HUP QUIT USR1 USR2 ALRM; read line; kill -KILL 0";
+/// Kills the process group `$0` when its input closes.
+const WATCHDOG_SCRIPT: &str = "trap '' INT TERM HUP; read line; kill -s KILL -- -$0";
 
 /// The signals that would end this process, and that it passes on instead.
 pub(super) struct StopSignals(Vec<(Signal, unix::Signal)>);
@@ -166,7 +166,8 @@ impl SupervisedChild {
         kill_when_parent_dies(&mut command);
         let child = command.spawn()?;
         let mut watchdog = Command::new("/bin/sh");
-        watchdog.args(["-c", WATCHDOG_SCRIPT]).process_group(child.id().cast_signed());
+        // In the child's group, a signal that is passed on early would end it before its trap is set.
+        watchdog.args(["-c", WATCHDOG_SCRIPT, &child.id().to_string()]).process_group(0);
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         // An image may have no shell.
         let watchdog = has_own_group.then(|| watchdog.spawn().ok()).flatten();
