@@ -51,6 +51,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
         die_with_parent(parent)?;
     }
     activate_mutant()?;
+    let has_dev_link = flags.dev_link;
     let container_bytes = memory::cgroup_limit_bytes();
     let config = ValidatedConfig::load(flags, std::env::vars_os(), container_bytes)?;
     if let Some(limit_bytes) = config.memory_limit_bytes {
@@ -74,7 +75,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     if let Some(path) = config.token_file.clone() {
         runtime.spawn(reload_token(path, config.token.clone()));
     }
-    let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads)));
+    let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads, has_dev_link)));
     drop(others);
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     ended
@@ -129,6 +130,7 @@ async fn serve_node(
     tls: Option<TlsContext>,
     files: Option<u64>,
     threads: RuntimeHandlePool,
+    has_dev_link: bool,
 ) -> anyhow::Result<()> {
     let mut stop = StopSignals::new()?;
     ignore_sighup()?;
@@ -179,7 +181,8 @@ async fn serve_node(
         listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
         ports.0.push(port);
     }
-    let app = Arc::new(HttpSharedState::new(node.clone(), gate, tls.clone(), files, memory, ports));
+    let app = HttpSharedState::new(node.clone(), gate, tls.clone(), files, memory, ports);
+    let app = Arc::new(if has_dev_link { app.linked_to_dev()? } else { app });
     let _sampler = app.start_monitoring();
     listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));
     if runs_probe {
@@ -189,15 +192,23 @@ async fn serve_node(
     if node.cluster_id().is_none() {
         tracing::info!("{next}");
     }
+    serve_until_stopped(listeners, &node, stop).await
+}
+
+async fn serve_until_stopped(
+    mut listeners: Vec<ClientListener>,
+    node: &Node,
+    mut stop: StopSignals,
+) -> anyhow::Result<()> {
     notify_systemd(&NotifyState::Ready);
     tokio::select! {
-        why = node.wait_for_failure() => return fail_unless_node_was_removed(&node, &why),
+        why = node.wait_for_failure() => return fail_unless_node_was_removed(node, &why),
         why = wait_for_any_failure(&mut listeners) => bail!(why),
         name = stop.recv() => tracing::info!("{name}: stopping"),
     }
     notify_systemd(&NotifyState::Stopping);
     tokio::select! {
-        () = shutdown(listeners, &node) => Ok(()),
+        () = shutdown(listeners, node) => Ok(()),
         name = stop.recv() => bail!("{name} again: stopped at once, without \
              transferring leadership"),
     }

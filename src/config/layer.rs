@@ -45,6 +45,9 @@ pub(crate) struct ServerFlags {
     /// Exit when this parent process exits
     #[arg(long, value_name = "PID", hide = true)]
     pub(crate) parent: Option<i32>,
+    /// Standard input is a socket to `steadfast dev`
+    #[arg(long, hide = true)]
+    pub(crate) dev_link: bool,
     #[command(flatten)]
     pub(crate) layer: ConfigLayer,
 }

@@ -14,7 +14,8 @@ Examples:
   steadfast dev --base-port 9300            HTTP at 9301, ..., peers at 9401, ..., Redis at 9501, ...
 
 On a terminal, press k to kill the leader, r to restart it, p to pause or resume it, s for the
-status and q to quit. Without a terminal, it runs until SIGTERM or SIGINT.
+status and q to quit. The web console, whose address it prints, has buttons that do the same.
+Without a terminal, it runs until SIGTERM or SIGINT.
 
 Without --data, it uses a temporary directory that is deleted on exit. Nodes are child processes,
 with STEADFAST_SEGMENT_BYTES=16MiB for a fast start and STEADFAST_THREADS=1 because they share the
@@ -37,7 +38,7 @@ pub(crate) struct DevFlags {
     pub(super) data: Option<PathBuf>,
 
     /// Node n listens on this port + n for HTTP, + 100 + n for peers, and + 200 + n and + 300 + n
-    /// for Redis clients [default: 7300]
+    /// for Redis clients. The console is on this port itself [default: 7300]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub(super) base_port: Option<u16>,
 

@@ -19,6 +19,8 @@
 //!   node       one node: its addresses and its process
 //!   startup    ports, processes, bootstrap, health
 //!   session    the interactive loop
+//!   link       how nodes pass on what the console's buttons ask for
+//!   proxy      the console's address, which outlives any one node
 //!   terminal   single key presses, and the terminal's mode
 //! ```
 
@@ -29,7 +31,9 @@ use crate::certs::DevClusterCertificates;
 
 mod data_dir;
 mod flags;
+pub(crate) mod link;
 mod node;
+mod proxy;
 mod session;
 mod signals;
 mod startup;
@@ -57,7 +61,7 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
     let token_file = client.token_file.as_deref().map(std::path::absolute).transpose()?;
     let certificates = flags.tls.then(|| DevClusterCertificates::create(&place.path().join("certs")));
     let access = &DevTokenAndCertPaths { token_file, certificates: certificates.transpose()? };
-    let mut nodes = startup::prepare_unstarted_cluster(&place, shape, &program, access)?;
+    let mut nodes = startup::prepare_unstarted_cluster(&place, shape, &program, access).await?;
     let raised = tokio::select! {
         raised = startup::start_cluster(&mut nodes, shape) => raised?,
         name = signals.shutdown.recv() => {

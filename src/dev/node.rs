@@ -2,11 +2,15 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
+use steadfast_cli::api::dev::DevNodeState;
 use steadfast_cli::launch::{RedisPlainAndClusterAddrs, ServerProcess, is_port_free, node_start_args};
 
+use super::link::{DevReply, DevRequest, DevSocket};
 use crate::certs::DevClusterCertificates;
 
 /// Settings that the user's environment overrides.
@@ -28,11 +32,13 @@ pub(super) struct DevTokenAndCertPaths {
 pub(super) struct DevNode {
     pub(super) id: u16,
     pub(super) endpoint: String,
-    http: SocketAddr,
+    pub(super) http: SocketAddr,
     pub(super) peer: SocketAddr,
     pub(super) redis: RedisPlainAndClusterAddrs,
     pub(super) process: ServerProcess,
     command: Command,
+    /// To its process, until that closes it.
+    link: Option<DevSocket>,
     /// How it last ended, unless it was killed.
     exit: Option<ExitStatus>,
 }
@@ -44,6 +50,7 @@ impl DevNode {
         let mut command = Command::new(program);
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
+        command.arg("--dev-link");
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
         }
@@ -54,7 +61,7 @@ impl DevNode {
         let scheme = if access.certificates.is_some() { "https" } else { "http" };
         let endpoint = format!("{scheme}://{http}");
         let process = ServerProcess::new(place.join(format!("n{id}.log")));
-        Self { id, endpoint, http, peer, redis, process, command, exit: None }
+        Self { id, endpoint, http, peer, redis, process, command, link: None, exit: None }
     }
 
     /// Names its ports that are already in use.
@@ -70,9 +77,39 @@ impl DevNode {
     }
 
     pub(super) fn start(&mut self) -> io::Result<()> {
-        self.process.start(&mut self.command)?;
+        let (ours, theirs) = UnixStream::pair()?;
+        self.link = Some(DevSocket::new(ours)?);
+        self.process.start_with_stdin(&mut self.command, OwnedFd::from(theirs).into())?;
         self.exit = None;
         Ok(())
+    }
+
+    pub(super) fn state(&self) -> DevNodeState {
+        match &self.process {
+            process if process.is_down() => DevNodeState::Down,
+            process if process.is_paused() => DevNodeState::Paused,
+            _ => DevNodeState::Running,
+        }
+    }
+
+    /// Waits for a request that it passes on; forever once its process has ended.
+    pub(super) async fn next_request(&mut self) -> DevRequest {
+        if let Some(link) = &mut self.link {
+            match link.receive().await {
+                Ok(request) => return request,
+                Err(error) => tracing::debug!(%error, node = self.id, "the link to a node has ended"),
+            }
+            self.link = None;
+        }
+        std::future::pending().await
+    }
+
+    pub(super) async fn reply(&mut self, reply: &DevReply) {
+        if let Some(link) = &mut self.link
+            && let Err(error) = link.send(reply).await
+        {
+            tracing::debug!(%error, node = self.id, "a node has ended before its reply");
+        }
     }
 
     /// Returns a message if it exited on its own.

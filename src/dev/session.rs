@@ -1,12 +1,15 @@
-//! The interactive loop of a running dev cluster: key presses, signals and node exits.
+//! The interactive loop of a running dev cluster: key presses, the console's buttons, signals and node exits.
 
 use std::time::Duration;
 
+use futures_util::future::select_all;
+use steadfast_cli::api::dev::{DevNodeState, DevNodeView, DevNodesView};
 use steadfast_cli::launch::ServerProcess;
 use steadfast_cli::output::style::{OutputFormat, TerminalStyle};
 use steadfast_cli::output::{CliCommandResult, ClusterReport, ClusterWaitGoal};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::link::{DELIVERY_TIMEOUT, DevNodeAction, DevReply, DevRequest};
 use super::node::DevNode;
 use super::signals::DevSignals;
 use super::startup::DevCluster;
@@ -78,6 +81,7 @@ pub(super) async fn run_interactive(nodes: &mut DevCluster, signals: &mut DevSig
     let mut reader = KeyPressParser::default();
     let mut watch: Option<DevClusterRecoveryTimer> = None;
     loop {
+        nodes.update_console_targets();
         tokio::select! {
             name = signals.shutdown.recv() => {
                 print_line(&format!("{name}: ending"));
@@ -93,6 +97,9 @@ pub(super) async fn run_interactive(nodes: &mut DevCluster, signals: &mut DevSig
                 Some((DevHotkeyCommand::Quit, _)) => return,
                 Some((wish, node)) => watch = run_key_command(nodes, wish, node, no_color).await.or(watch),
             },
+            (request, relay) = next_request(nodes) => {
+                watch = serve_request(nodes, relay, request).await.or(watch);
+            }
             () = sleep(POLL_INTERVAL), if watch.is_some() => {
                 watch = poll_recovery(nodes, watch.take()).await;
             }
@@ -110,6 +117,83 @@ async fn next_key_press(keys: &mut Option<RawTerminal>) -> u8 {
         *keys = None;
     }
     std::future::pending().await
+}
+
+/// Waits for a request of the console. Returns it with the index of the node that passed it on.
+async fn next_request(nodes: &mut DevCluster) -> (DevRequest, usize) {
+    let (request, relay, _) = select_all(nodes.nodes.iter_mut().map(|node| Box::pin(node.next_request()))).await;
+    (request, relay)
+}
+
+/// Does for a button what its key does. Returns the recovery to wait for.
+async fn serve_request(nodes: &mut DevCluster, relay: usize, request: DevRequest) -> Option<DevClusterRecoveryTimer> {
+    let (id, action) = match request {
+        DevRequest::Act { node, action } => (node, action),
+        DevRequest::List => {
+            let reply = DevReply::Nodes(list_states(nodes));
+            nodes.nodes[relay].reply(&reply).await;
+            return None;
+        }
+        // It came too late.
+        DevRequest::Delivered => return None,
+    };
+    let target = match check_action(nodes, id, action) {
+        Ok(target) => target,
+        Err(refusal) => {
+            nodes.nodes[relay].reply(&refusal).await;
+            return None;
+        }
+    };
+    let (key, state) = match action {
+        DevNodeAction::Kill => (DevHotkeyCommand::Kill, DevNodeState::Down),
+        DevNodeAction::Pause => (DevHotkeyCommand::Freeze, DevNodeState::Paused),
+        DevNodeAction::Resume => (DevHotkeyCommand::Freeze, DevNodeState::Running),
+        DevNodeAction::Restart => (DevHotkeyCommand::Restart, DevNodeState::Running),
+    };
+    let answers_first = target == relay && state != DevNodeState::Running;
+    if answers_first {
+        let mut promised = list_states(nodes);
+        promised.nodes[target].state = state;
+        let node = &mut nodes.nodes[target];
+        nodes.console.avoid(node.http);
+        node.reply(&DevReply::Promised(promised)).await;
+        if timeout(2 * DELIVERY_TIMEOUT, node.next_request()).await.is_err() {
+            tracing::debug!(node = id, "a node did not confirm its last response");
+        }
+    }
+    let recovery = run_key_command(nodes, key, Some(nodes.nodes[target].id), true).await;
+    if !answers_first {
+        nodes.update_console_targets();
+        let reply = DevReply::Nodes(list_states(nodes));
+        nodes.nodes[relay].reply(&reply).await;
+    }
+    recovery
+}
+
+fn list_states(nodes: &DevCluster) -> DevNodesView {
+    let view = |node: &DevNode| DevNodeView { id: node.id.into(), state: node.state() };
+    DevNodesView { nodes: nodes.nodes.iter().map(view).collect() }
+}
+
+/// Returns the index of the node, or the refusal.
+fn check_action(nodes: &DevCluster, id: u32, action: DevNodeAction) -> Result<usize, DevReply> {
+    use DevNodeAction::{Kill, Pause, Restart, Resume};
+    use DevNodeState::{Down, Paused, Running};
+
+    let Some(index) = nodes.nodes.iter().position(|node| u32::from(node.id) == id) else {
+        return Err(DevReply::NoSuchNode { why: format!("there is no node {id}, only 1 to {}", nodes.nodes.len()) });
+    };
+    let running = nodes.nodes.iter().filter(|node| node.process.is_running()).count();
+    let (state, hint) = match (action, nodes.nodes[index].state()) {
+        (Kill | Pause, Running) if running == 1 => {
+            ("the last one running, and the console needs one", "restart or resume another node first")
+        }
+        (Kill, Running | Paused) | (Pause, Running) | (Resume, Paused) | (Restart, Down) => return Ok(index),
+        (_, Running) => ("running", "kill or pause it first"),
+        (_, Paused) => ("paused", "resume or kill it"),
+        (_, Down) => ("down", "restart it"),
+    };
+    Err(DevReply::Refused { why: format!("node {id} is {state}"), hint: hint.to_owned() })
 }
 
 /// Executes a command. Returns the recovery to wait for.

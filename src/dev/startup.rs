@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::data_dir::{DevDirectory, DevTopology};
 use super::node::{DevNode, DevTokenAndCertPaths};
+use super::proxy::ConsoleProxy;
 use super::terminal::program_name;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,6 +25,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct DevCluster {
     pub(super) nodes: Vec<DevNode>,
+    pub(super) console: ConsoleProxy,
     client: Client,
 }
 
@@ -41,6 +43,11 @@ impl DevCluster {
         ClusterReport::from_endpoint_reports(
             fetch_endpoint_reports(&self.client, &running.map(|node| node.endpoint.clone()).collect()).await,
         )
+    }
+
+    /// Tells the console's proxy which nodes run.
+    pub(super) fn update_console_targets(&self) {
+        self.console.set_targets(self.nodes.iter().filter(|node| node.process.is_running()).map(|node| node.http));
     }
 
     /// Reaps nodes that exited by themselves and returns messages about them.
@@ -65,7 +72,7 @@ impl DevCluster {
 }
 
 /// Checks the ports and makes the nodes, which do not run yet.
-pub(super) fn prepare_unstarted_cluster(
+pub(super) async fn prepare_unstarted_cluster(
     place: &DevDirectory,
     shape: DevTopology,
     program: &Path,
@@ -90,7 +97,8 @@ pub(super) fn prepare_unstarted_cluster(
     if let Some(file) = &access.token_file {
         client = client.with_token(Token::read(file)?);
     }
-    Ok(DevCluster { client, nodes: each })
+    let console = ConsoleProxy::listen(shape.base_port).await.context("cannot listen for the console")?;
+    Ok(DevCluster { client, console, nodes: each })
 }
 
 /// Starts all nodes, bootstraps the cluster, and waits until it is healthy.
@@ -102,6 +110,7 @@ pub(super) async fn start_cluster(
     for node in &mut nodes.nodes {
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
     }
+    nodes.update_console_targets();
     let deadline = started + STARTUP_TIMEOUT;
     wait_until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
     let peers = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
@@ -169,6 +178,8 @@ pub(super) fn welcome_message(
         let pid = node.process.pid().unwrap_or_default();
         text += &format!("\n  node {id}  {http}  redis {redis}  peer {peer}  pid {pid}");
     }
+    let scheme = if access.certificates.is_some() { "https" } else { "http" };
+    text += &format!("\n  console {scheme}://{}/ui/", nodes.console.address);
     text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, in that directory");
     text += "\n\nIn another terminal:\n";
     let endpoints: Vec<_> = nodes.nodes.iter().map(|node| node.endpoint.clone()).collect();

@@ -9,6 +9,7 @@ use super::activity::NodeActivity;
 use super::capacity::HttpResourceBudgets;
 use super::metrics::HttpMetrics;
 use crate::access::{Authenticator, ClientLogin};
+use crate::dev::link::DevLink;
 use crate::listener::{ConnectionTableEntry, DrainSignal};
 use crate::tls::TlsContext;
 
@@ -23,6 +24,8 @@ pub(crate) struct HttpSharedState {
     pub(super) activity: Arc<NodeActivity>,
     pub(super) capacity: Arc<HttpResourceBudgets>,
     pub(super) tls: Option<TlsContext>,
+    /// Only under `steadfast dev`.
+    pub(super) dev: Option<DevLink>,
     /// Passed in, because it is made from the routes, one of which serves it.
     pub(super) openapi: fn() -> Bytes,
 }

@@ -27,6 +27,7 @@
 
 use std::sync::Arc;
 
+use anyhow::Context;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime::{Task, spawn};
 
@@ -36,6 +37,7 @@ pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
 use self::metrics::HttpMetrics;
 use crate::access::Authenticator;
+use crate::dev::link::DevLink;
 use crate::memory::ClientMemoryPools;
 use crate::resp::RedisPorts;
 use crate::tls::TlsContext;
@@ -85,7 +87,7 @@ impl HttpSharedState {
     ) -> Self {
         let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpResourceBudgets::new(files, memory));
         let activity = Arc::new(NodeActivity::new(redis_ports));
-        Self { node, login: None, authenticator, metrics, activity, capacity, tls, openapi: openapi::openapi_document }
+        Self { node, login: None, authenticator, metrics, activity, capacity, tls, dev: None, openapi: openapi::openapi_document }
     }
 
     /// Starts to sample the node's activity, and to answer other nodes' questions about it.
@@ -94,5 +96,11 @@ impl HttpSharedState {
         self.node.set_inspection_handler(Box::new(move |target| Box::pin(router::answer_peer(app.upgrade(), target))));
         let (activity, node) = (Arc::clone(&self.activity), self.node.clone());
         spawn(async move { activity.run_sampler(node).await })
+    }
+
+    /// Enables the routes under `/v1/dev`.
+    pub(crate) fn linked_to_dev(self) -> anyhow::Result<Self> {
+        let link = DevLink::from_stdin().context("standard input is not a socket; only `dev` passes --dev-link")?;
+        Ok(Self { dev: Some(link), ..self })
     }
 }

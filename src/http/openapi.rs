@@ -446,6 +446,10 @@ fn membership_parameters() -> Value {
             "name": "after_ms", "in": "query", "description": "Only samples after this time, in Unix milliseconds.",
             "schema": { "type": "integer", "minimum": 0, "maximum": i64::MAX },
         },
+        "dev_action": {
+            "name": "action", "in": "path", "required": true, "description": "What to do to the node's process.",
+            "schema": { "type": "string", "enum": ["kill", "pause", "resume", "restart"] },
+        },
         "name": name_path_param("name", "The name of a user, role or namespace."),
         "token_name": name_path_param("token", "The name of a token."),
         "operation": {

@@ -12,6 +12,7 @@ use steadfast_cli::api::cluster::{
     TransferRequest, Version,
 };
 use steadfast_cli::api::command::{CommandAnswer, CommandRequest};
+use steadfast_cli::api::dev::DevNodesView;
 use steadfast_cli::api::incr::{IncrAnswer, IncrRequest};
 use steadfast_cli::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_cli::api::limits::Limits;
@@ -534,4 +535,13 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("DELETE", "/v1/roles/{name}", "deleteRole", call!(users::delete_user_role_or_token))
         .summary("Deletes a role.")
         .with_user_change_docs(),
+    declare_route("GET", "/v1/dev/nodes", "devNodes", call!(control::dev::list_processes))
+        .summary("The state of each node's process. Only under `steadfast dev`.")
+        .responses(&[ok_json_response::<DevNodesView>("The processes.")])
+        .error_statuses(&[400, 404, 503]),
+    declare_route("POST", "/v1/dev/nodes/{id}/{action}", "controlDevNode", call!(control::dev::control_process))
+        .summary("Kills, pauses, resumes or restarts a node. Only under `steadfast dev`.")
+        .parameters(&["node", "dev_action"])
+        .responses(&[ok_json_response::<DevNodesView>("The processes afterwards.")])
+        .error_statuses(&[400, 403, 404, 408, 409, 413, 415, 503]),
 ];

@@ -161,6 +161,7 @@ fn every_route_requires_the_token_and_refuses_cross_site_writes() {
             is(response, 403, "foreign-origin");
         }
     }
+    assert_eq!(send("POST", "/v1/dev/nodes/1/kill", &[("Authorization", &right), JSON]), (404, "no-such-route".into()));
     // A web page can send any body, but only with some content types; each body must declare another type.
     for target in ["/v1/mget", "/v1/batch", "/v1/txn", "/v1/incr/k", "/v1/cluster/init"] {
         let form = ("Content-Type", "text/plain");

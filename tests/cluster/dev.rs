@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -138,7 +138,7 @@ impl DevProcess {
     #[track_caller]
     fn assert_cleaned_up(&self, pids: &[u32]) {
         let tmp = self.root.path().join("tmp");
-        let ports = (1..=3).flat_map(|n| [self.base_port + n, self.base_port + 100 + n]);
+        let ports = (1..=3).flat_map(|n| [self.base_port + n, self.base_port + 100 + n]).chain([self.base_port]);
         let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         eventually_within(END_MAX, "the nodes, their ports and the temporary directory are gone", || {
             let empty = fs::read_dir(&tmp).expect("it is ours").next().is_none();
@@ -212,8 +212,14 @@ fn dev_leaves_nothing_behind_on_sigterm() {
 
 #[test]
 fn dev_accepts_one_node_but_refuses_two() {
-    let mut dev = DevProcess::start(&["--nodes", "1"]);
+    let (turn, base_port) = (acquire_shared_permit(), free_base_port());
+    let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, base_port)).expect("a free port");
+    let mut dev = DevProcess::start_at_port(turn, base_port, &["--nodes", "1"], Stdio::null(), &[]);
     let said = dev.wait_for_output("/v1/kv/greeting", 0);
+    drop(taken);
+    let console = said.split("console http://").nth(1).and_then(|rest| rest.split('/').next()).expect("an address");
+    let mut console = TestHttpClient::new(console.parse().expect("an address"));
+    assert_eq!(press_button(&mut console, "1/kill"), (409, "dev-refused".to_owned()));
     assert!(said.starts_with("healthy: 1/1 nodes") && said.contains("can lose no node"), "{said}");
     let put = dev.client(1).send("PUT", "/v1/kv/k", &[], b"v").expect("an answer");
     assert_eq!(put.status, 201, "{}", put.text());
@@ -362,6 +368,51 @@ impl PseudoTerminal {
     fn type_keys(&mut self, keys: &str) {
         self.person.write_all(keys.as_bytes()).expect("it takes keys");
     }
+}
+
+/// Presses a button of the console. Returns the status, and the nodes' states or the problem's code.
+fn press_button(console: &mut TestHttpClient, node_and_action: &str) -> (u16, String) {
+    let response = console.send("POST", &format!("/v1/dev/nodes/{node_and_action}"), &[], b"").expect("an answer");
+    let Some(nodes) = response.json()["nodes"].as_array().cloned() else {
+        return (response.status, response.problem_code());
+    };
+    (response.status, nodes.iter().filter_map(|node| node["state"].as_str()).collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn console_buttons_fail_any_node_but_the_last_and_always_get_an_answer() {
+    const TOKEN: &str = "not-easily-guessed-0123";
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let file = home.path().join("token");
+    fs::write(&file, TOKEN).expect("a new file");
+    let mut dev = DevProcess::start(&["--shards", "1", "--token-file", file.to_str().expect("text")]);
+    let pids = dev.wait_until_up();
+    dev.wait_for_output(&format!("console http://127.0.0.1:{}/ui/", dev.base_port), 0);
+    let mut console = dev.client(0);
+    assert_eq!(press_button(&mut console, "1/kill").0, 401);
+    console.token = Some(TOKEN);
+    let mut idle = TcpStream::connect((Ipv4Addr::LOCALHOST, dev.base_port)).expect("dev listens");
+    // The proxy begins with node 1, so the first two end the node that passes them on.
+    for (button, status, answer, printed) in [
+        ("1/pause", 200, "paused running running", "node 1 is paused; it led"),
+        ("2/kill", 200, "paused down running", "node 2 is killed; it led"),
+        ("3/kill", 409, "dev-refused", ""),
+        ("2/resume", 409, "dev-refused", ""),
+        ("4/kill", 404, "no-such-node", ""),
+        ("2/restart", 200, "paused running running", "node 2 is restarting"),
+    ] {
+        assert_eq!(press_button(&mut console, button), (status, answer.to_owned()), "{button}");
+        dev.wait_for_output(printed, 0);
+    }
+    assert!(!is_process_running(pids[1]));
+    idle.set_read_timeout(Some(END_MAX)).expect("it is not zero");
+    assert_eq!(idle.read(&mut [0]).expect("it was closed when node 1 was paused"), 0);
+    assert_eq!(press_button(&mut console, "1/resume"), (200, "running running running".to_owned()));
+    let listed = console.send("GET", "/v1/dev/nodes", &[], b"").expect("an answer").json();
+    assert_eq!(listed["nodes"][1], serde_json::json!({ "id": 2, "state": "running" }));
+    dev.send_signal(Signal::INT);
+    assert!(dev.wait_for_exit().success());
+    dev.assert_cleaned_up(&pids);
 }
 
 #[test]

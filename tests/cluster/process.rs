@@ -225,7 +225,7 @@ pub(crate) fn free_base_port() -> u16 {
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(start) % bases;
         let base = BASES.start + number / 10 * 400 + number % 10 * 10;
-        if (1..=5).flat_map(|n| [0, 100, 200, 300].map(|kind| base + kind + n)).all(is_free) {
+        if (0..=5).flat_map(|n| [0, 100, 200, 300].map(|kind| base + kind + n)).all(is_free) {
             return base;
         }
     }

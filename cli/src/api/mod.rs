@@ -9,6 +9,7 @@ pub mod cache;
 pub mod channel;
 pub mod cluster;
 pub mod command;
+pub mod dev;
 pub mod duration;
 pub mod header;
 pub mod incr;

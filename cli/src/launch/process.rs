@@ -31,11 +31,18 @@ impl ServerProcess {
 
     /// Starts it in a process group of its own, so that Ctrl-C reaches only its parent.
     pub fn start(&mut self, command: &mut Command) -> io::Result<()> {
+        self.start_with_stdin(command, Stdio::null())
+    }
+
+    /// The same with a standard input, which only the server then holds.
+    pub fn start_with_stdin(&mut self, command: &mut Command, stdin: Stdio) -> io::Result<()> {
         assert!(self.is_down(), "it runs already");
         let log = self.open_log()?;
         self.log_start = log.metadata()?.len();
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        (self.child, self.paused) = (Some(command.spawn()?), false);
+        command.stdin(stdin).stdout(log.try_clone()?).stderr(log).process_group(0);
+        let child = command.spawn();
+        command.stdin(Stdio::null());
+        (self.child, self.paused) = (Some(child?), false);
         Ok(())
     }
 

@@ -26,6 +26,7 @@ use crate::tls::TlsContext;
 pub(super) mod activity;
 pub(super) mod backup;
 pub(super) mod cache;
+pub(super) mod dev;
 pub(super) mod init;
 pub(super) mod libraries;
 pub(super) mod membership;

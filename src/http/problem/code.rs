@@ -220,6 +220,9 @@ error_codes! {
         advice: "finish the upgrade, leave the header out, or give them the same `{tag}`",
         hint: "leave out the header Steadfast-Route, finish the upgrade, or give all keys the same hash tag, \
             as in {cart7}items and {cart7}total";
+    /// under `steadfast dev`: the node is the last one running, or its state does not allow the action
+    DevRefused = "dev-refused", 409, "The node was left as it is",
+        advice: "see `hint`; `GET /v1/dev/nodes` shows each node's state";
     /// the named node's disk is full
     DiskFull = "disk-full", 507 | 409, "A disk is full",
         advice: "free space; reads still work. For 409, choose another leader",
