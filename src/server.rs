@@ -141,16 +141,11 @@ async fn serve_node(
         .with_context(|| format!("cannot listen for clients at {http}; choose another address with --http"))?;
     let redis = listen_for_redis(config.redis, "--redis").await?;
     let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
-    let (data, thread_count) = (config.data.clone(), config.threads);
-    let (next, sentinel) = (bootstrap_hint(&config), (config.sentinel_name.clone(), config.redis_advertise.clone()));
-    let (redis_timeout, splits_multi_key) = (config.redis_timeout, config.redis_split_multi_key);
-    let consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
-    let runs_probe = config.correctness_probe;
     let starting = async {
-        let (place, tls, limit_bytes) = (data.clone(), tls.clone(), memory.limit_bytes);
+        let (place, tls, limit_bytes) = (config.data.clone(), tls.clone(), memory.limit_bytes);
         let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
-        let node = Node::start(node_config(config), seams).await;
-        node.with_context(|| format!("the node on {} did not start", data.display()))
+        let node = Node::start(node_config(config.clone()), seams).await;
+        node.with_context(|| format!("the node on {} did not start", config.data.display()))
     };
     let node = tokio::select! {
         node = starting => node?,
@@ -171,13 +166,10 @@ async fn serve_node(
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, address)) = bound else { continue };
         let number = socket.local_addr().unwrap_or(address).port();
-        let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout: redis_timeout };
-        let mut port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
-        (port.splits_multi_key, port.consistency) = (splits_multi_key, consistency);
-        if let (None, (name, Some(address))) = (cluster, &sentinel) {
-            port.start_sentinel(name, &address.0);
-        }
-        let port = Arc::new(port);
+        let timeout = config.redis_timeout;
+        let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout };
+        let port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
+        let port = Arc::new(configure_redis_port(port, &config, cluster.is_none()));
         listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
         ports.0.push(port);
     }
@@ -185,14 +177,27 @@ async fn serve_node(
     let app = Arc::new(if has_dev_link { app.linked_to_dev()? } else { app });
     let _sampler = app.start_monitoring();
     listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));
-    if runs_probe {
+    if config.correctness_probe {
         node.start_probe();
     }
-    tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");
+    tracing::info!(%http, data = %config.data.display(), threads = config.threads, "serving");
     if node.cluster_id().is_none() {
-        tracing::info!("{next}");
+        tracing::info!("{}", bootstrap_hint(&config));
     }
     serve_until_stopped(listeners, &node, stop).await
+}
+
+fn configure_redis_port(
+    mut port: resp::RedisPortState,
+    config: &ValidatedConfig,
+    is_plain: bool,
+) -> resp::RedisPortState {
+    port.splits_multi_key = config.redis_split_multi_key;
+    port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
+    if let Some(address) = config.redis_advertise.as_ref().filter(|_| is_plain) {
+        port.start_sentinel(&config.sentinel_name, &address.0);
+    }
+    port
 }
 
 async fn serve_until_stopped(

@@ -70,7 +70,8 @@ impl EncodeMetric for LatencyHistogram {
             let from = if at == first { 0 } else { at };
             (Duration::from_micros(1 << at).as_secs_f64(), self.buckets[from..=at].iter().sum())
         });
-        let buckets: Vec<(f64, u64)> = exposed.chain([(f64::MAX, self.buckets[last + 1..].iter().sum())]).collect();
+        let buckets: Vec<(f64, u64)> =
+            exposed.chain([(f64::INFINITY, self.buckets[last + 1..].iter().sum())]).collect();
         encoder.encode_histogram::<NoLabelSet>(self.total_time.as_secs_f64(), self.count(), &buckets, None)
     }
 

@@ -37,7 +37,8 @@ use super::response::{HttpHandlerResult, json_response};
 
 /// Bytes of JSON that a key takes beside key and value.
 const ITEM_BYTES: usize = 128;
-const KNOWN_PARAMETERS: [QueryParam; 9] = [
+const KNOWN_PARAMETERS: [QueryParam; 10] = [
+    QueryParam::Consistency,
     QueryParam::Cursor,
     QueryParam::Db,
     QueryParam::Limit,
@@ -58,8 +59,9 @@ pub(super) async fn handle_list(
     let (HttpSharedState { node, capacity, .. }, started) = (app, Instant::now());
     let cluster = node.cluster_id().unwrap_or_default();
     let (scan, cursor, timeout) = parse_list_request(request.uri(), request.headers(), cluster)?;
+    let (consistency, label) = parse_list_consistency(request.uri())?;
     let (db, deadline) = (scan.db, started + timeout);
-    let from = cursor.resolve(node, ReadConsistency::Linearizable, deadline).await;
+    let from = cursor.resolve(node, consistency, deadline).await;
     let from = from.map_err(|error| list_error_to_problem(&error, &node.status()))?;
     let _turn = if scan.with_values { capacity.acquire_page_permit().await } else { None };
     let size = capacity.responses.reserve_page();
@@ -67,10 +69,10 @@ pub(super) async fn handle_list(
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let with_values = scan.with_values;
     let to_problem = |error| list_error_to_problem(&error, &node.status());
-    let mut page = node.list_keys(scan, ReadConsistency::Linearizable, &[], deadline).await.map_err(to_problem)?;
+    let mut page = node.list_keys(scan, consistency, &[], deadline).await.map_err(to_problem)?;
     let respond = |page| {
         let mut response = json_response(StatusCode::OK, &render_page(page, cluster, db, bytes_max));
-        response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static("linearizable"));
+        response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static(label));
         Ok(response)
     };
     // A scan leaves out a large value. It gets a page of its own.
@@ -82,7 +84,8 @@ pub(super) async fn handle_list(
         return respond(page);
     }
     let read = || async {
-        let keys = Vec::from_iter(read_again(node, db, &page.keys[0], deadline).await.map_err(to_problem)?);
+        let keys =
+            Vec::from_iter(read_again(node, db, &page.keys[0], consistency, deadline).await.map_err(to_problem)?);
         respond(KeyListPage { keys, ..page.clone() })
     };
     Box::pin(capacity.read_within_response_budget(deadline, read)).await
@@ -93,10 +96,11 @@ async fn read_again(
     node: &Node,
     db: Database,
     listed: &ListedKey,
+    consistency: ReadConsistency,
     deadline: Instant,
 ) -> Result<Option<ListedKey>, RequestError> {
     let key = Key::new(db, listed.key.clone()).expect("it is stored");
-    let found = node.get(key, ReadConsistency::Linearizable, deadline).await?.body;
+    let found = node.get(key, consistency, deadline).await?.body;
     Ok(found.map(|FoundKey { content, revision, expires_in }| {
         let (kind, content) = match content {
             ValueOrType::Value(value) => (ValueType::String, Some(KeyContent::Value(value))),
@@ -108,6 +112,14 @@ async fn read_again(
 
 pub(super) fn list_error_to_problem(error: &RequestError, status: &LocalClusterStatus) -> Box<Problem> {
     request_error_to_problem(error, ReadOrWrite::Read, status)
+}
+
+/// Returns it with its name. A list has no cheaper way to serve `lease`.
+fn parse_list_consistency(uri: &Uri) -> Result<(ReadConsistency, &'static str), Box<Problem>> {
+    Ok(match kv::parse_consistency(&QueryParams::pick(uri, &[QueryParam::Consistency])?)? {
+        stale @ ReadConsistency::Stale { .. } => (stale, "stale"),
+        _ => (ReadConsistency::Linearizable, "linearizable"),
+    })
 }
 
 /// Returns the scan, where it begins, and the timeout.
@@ -232,7 +244,7 @@ mod tests {
         assert_refused(&format!("/v1/kv?prefix={}", "k".repeat(1_025)), "bad-parameter");
         assert_refused("/v1/kv?prefix=a&prefix64=YQ", "repeated-parameter");
         assert_refused("/v1/kv?prefx=a", "unknown-parameter");
-        assert_refused("/v1/kv?consistency=stale", "unknown-parameter");
+        assert_refused("/v1/kv?max_staleness=1s", "unknown-parameter");
         let local =
             HeaderMap::from_iter([(HeaderName::from_static("steadfast-route"), HeaderValue::from_static("local"))]);
         let refused = parse_list_request(&Uri::from_static("/v1/kv"), &local, CLUSTER).expect_err("no one leader");

@@ -87,7 +87,17 @@ impl HttpSharedState {
     ) -> Self {
         let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpResourceBudgets::new(files, memory));
         let activity = Arc::new(NodeActivity::new(redis_ports));
-        Self { node, login: None, authenticator, metrics, activity, capacity, tls, dev: None, openapi: openapi::openapi_document }
+        Self {
+            node,
+            login: None,
+            authenticator,
+            metrics,
+            activity,
+            capacity,
+            tls,
+            dev: None,
+            openapi: openapi::openapi_document,
+        }
     }
 
     /// Starts to sample the node's activity, and to answer other nodes' questions about it.

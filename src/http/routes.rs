@@ -202,7 +202,18 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("GET", "/v1/kv", "list", call!(list::handle_list))
         .summary("Lists keys in order across all shards, a page at a time.")
         .with_metric_label_and_access("list", RequiredAccess::Read)
-        .parameters(&["prefix", "prefix64", "start", "start64", "cursor", "limit", "values", "db", "timeout"])
+        .parameters(&[
+            "prefix",
+            "prefix64",
+            "start",
+            "start64",
+            "cursor",
+            "limit",
+            "values",
+            "consistency",
+            "db",
+            "timeout",
+        ])
         .responses(&[ok_json_response::<ListAnswer>("A page.")])
         .error_statuses(&[400, 503]),
     declare_route("GET", WATCH_PATH, "watch", call!(watch::handle_watch))

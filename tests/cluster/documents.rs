@@ -26,6 +26,7 @@ use crate::dev::DevProcess;
 use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL, acquire_shared_permit};
 use crate::process::{PROGRAM, free_base_port};
+use crate::redis::{RedisTextClient, open_redis_ports};
 use crate::reference::assert_doc_table_matches;
 
 /// Commands that the documents show at least. Fewer means that they were not found.
@@ -366,8 +367,10 @@ fn metric_rows(exposed: &str) -> impl Iterator<Item = [String; 4]> {
 
 #[test]
 fn the_reference_lists_every_metric() {
-    let cluster = ProcessCluster::bootstrap(SMALL);
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
+    let ports = open_redis_ports(&mut cluster);
     cluster.put(0, "k", b"v");
+    assert!(RedisTextClient::connect(ports[0]).run_command("HGET k field").starts_with("error "));
     let json = [("Content-Type", "application/json")];
     let set = cluster.client(0).send("PUT", "/v1/namespaces/n", &json, br#"{"prefix": "k"}"#);
     assert_eq!(set.expect("a response").status, 200);

@@ -40,6 +40,7 @@
 
 use std::time::{Duration, Instant};
 
+mod activity;
 mod backup;
 mod bad_json;
 mod balancers;

@@ -142,4 +142,6 @@ pub struct Identity {
     pub user: Option<String>,
     /// Whether they may do everything.
     pub admin: bool,
+    /// Whether the node runs under `steadfast dev`, and so has the routes of `/v1/dev`.
+    pub dev: bool,
 }

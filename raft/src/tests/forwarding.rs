@@ -352,7 +352,12 @@ fn killed_leader_is_soon_replaced_by_a_stable_one() {
         }
         gaps_ms.sort();
         println!("{gaps_ms:?}");
-        assert!(gaps_ms[gaps_ms.len() / 2] <= 700 && gaps_ms[gaps_ms.len() - 1] <= 1_000, "{gaps_ms:?}");
+        // The lease and a few syncs, plus the stagger if the node that campaigns second wins. Which one does varies
+        // between runs, since snapshots use real threads here.
+        assert!(
+            gaps_ms[0] <= 700 && gaps_ms[gaps_ms.len() / 2] <= 750 && gaps_ms[gaps_ms.len() - 1] <= 1_000,
+            "{gaps_ms:?}"
+        );
     });
 }
 

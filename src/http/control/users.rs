@@ -29,7 +29,7 @@ const TOKEN_EXAMPLE: &str = "send {} or {\"ttl\": \"90d\", \"overlap\": \"1h\"} 
 pub(in crate::http) fn handle_whoami(app: &HttpSharedState) -> HttpHandlerResult {
     let user = app.login.as_ref().and_then(|login| login.actor.user.clone());
     let admin = matches!(app.node.caller_rights_if_restricted(), Ok(None));
-    Ok(json_response(StatusCode::OK, &Identity { user, admin }))
+    Ok(json_response(StatusCode::OK, &Identity { user, admin, dev: app.dev.is_some() }))
 }
 
 pub(in crate::http) fn handle_list_users(app: &HttpSharedState) -> HttpHandlerResult {

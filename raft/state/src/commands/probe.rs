@@ -11,9 +11,9 @@ use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::permissions::AclCategory;
 
-/// Their numbers in the log, far above those of the listed operations. Since release 0.3.
-const READ_NUMBER: u16 = 0x8000;
-const INCREMENT_NUMBER: u16 = 0x8001;
+/// Their numbers in the log, the last that a call can hold. Since release 0.3.
+const READ_NUMBER: u16 = 0xffe;
+const INCREMENT_NUMBER: u16 = 0xfff;
 
 const READ: CommandSpec = CommandSpec {
     name: "PROBE.GET",
