@@ -17,7 +17,14 @@ const PAGES = [
   "clients/sessions",
 ];
 
-const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM });
+/** All tabs share a context, since each further one costs a second. Session storage is still per tab. */
+async function launch() {
+  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--disable-gpu"] });
+  const context = await browser.newContext({ viewport: { width: 1400, height: 900 } });
+  // Keeps the window open between tabs.
+  await context.newPage();
+  return { newPage: () => context.newPage(), close: () => browser.close() };
+}
 
 class Tab {
   /** Errors, dialogs and requests to other origins. */
@@ -25,9 +32,9 @@ class Tab {
   /** Chromium logs each failed request as an error. These match those that the test provokes. */
   expectedFailures = [];
 
-  static async open(browser, url, { token, ...options } = {}) {
+  static async open(browser, url, { token } = {}) {
     const tab = new Tab();
-    const page = await browser.newPage({ viewport: { width: 1400, height: 900 }, ...options });
+    const page = await browser.newPage();
     Object.assign(tab, { page, url });
     page.setDefaultTimeout(DEADLINE_MS);
     page.on("pageerror", (error) => tab.faults.push(error.stack));
@@ -90,15 +97,22 @@ class Tab {
 
 /** Starts a cluster and a browser for a file of tests. A tab from `openTab(t)` fails its test if it records a fault. */
 function setUp(clusterOptions, prepare = () => {}) {
+  let shared;
   const fixture = {
     async openTab(t, options) {
-      const tab = await Tab.open(fixture.browser, options?.url ?? fixture.cluster.url, options);
+      const tab = await Tab.open(fixture.browser, fixture.cluster.url, options);
       t.after(async () => {
         const faults = [...tab.faults];
         await tab.page.close();
         assert.deepEqual(faults, []);
       });
       return tab;
+    },
+    /** The same, but it is loaded only once, for tests that just go from view to view. */
+    async sharedTab(t, options) {
+      shared ??= await Tab.open(fixture.browser, fixture.cluster.url, options);
+      t.after(() => assert.deepEqual(shared.faults.splice(0), []));
+      return shared;
     },
   };
   before(async () => {

@@ -8,20 +8,18 @@ const { PAGES, setUp } = require("./browser.js");
 const { until } = require("./cluster.js");
 
 const LOST_NODE = /status of 50[34]|net::ERR_/;
-const fixture = setUp(
-  { nodes: 3, shards: 2, hasToken: true, env: { STEADFAST_MEMORY_MAX: "64MiB", STEADFAST_ZONE: "east" } },
-  async (cluster) => {
-    await cluster.send("PUT", "/v1/eviction?timeout=30s", { policy: "allkeys-lfu" });
-    await cluster.send("PUT", "/v1/namespaces/carts?timeout=30s", { prefix: "cart/", quota: "3MiB" });
-    await cluster.put("cart/1", "x".repeat(5000));
-    await cluster.put("motto", "nothing is lost");
-    for (const value of ["first", "second"]) {
-      const { id } = await cluster.json("POST", "/v1/sessions?ttl=1h&timeout=30s");
-      await cluster.send("POST", `/v1/locks/jobs%2Fnightly?session=${id}&keep_place=true&timeout=30s`, value);
-    }
-  },
-);
+const fixture = setUp({ nodes: 3, shards: 2, hasToken: true, env: { STEADFAST_ZONE: "east" } }, async (cluster) => {
+  // Over half of a shard's quota, from where on uses are counted.
+  await cluster.send("PUT", "/v1/namespaces/carts?timeout=30s", { prefix: "cart/", quota: "2MiB", policy: "lfu" });
+  await cluster.put("cart/1", "x".repeat(600_000));
+  await cluster.put("motto", "nothing is lost");
+  for (const value of ["first", "second"]) {
+    const { id } = await cluster.json("POST", "/v1/sessions?ttl=1h&timeout=30s");
+    await cluster.send("POST", `/v1/locks/jobs%2Fnightly?session=${id}&keep_place=true&timeout=30s`, value);
+  }
+});
 
+const sharedTab = (t) => fixture.sharedTab(t, { token: fixture.cluster.token });
 const openTab = (t, options) => fixture.openTab(t, { token: fixture.cluster.token, ...options });
 
 /** Opens a connection with a name, and runs a command that is slow enough for the log. */
@@ -41,7 +39,7 @@ async function connectRedisClient(t, { base, token }) {
 test("each page shows a healthy cluster", async (t) => {
   const { cluster } = fixture;
   await connectRedisClient(t, cluster);
-  const tab = await openTab(t);
+  const tab = await sharedTab(t);
   await tab.visit("overview");
   await tab.sees("Cluster", /Healthy: 3\/3 nodes.*can lose 1 more node/);
   await tab.sees("Cluster", "updated just now");
@@ -62,9 +60,15 @@ test("each page shows a healthy cluster", async (t) => {
   await tab.visit("keys/big");
   await tab.sees(tab.panel("Big keys").locator("tbody tr").first(), "cart/1");
   await tab.visit("keys/hot");
-  await tab.sees("Hot keys", /motto/);
+  await until("a hot key", async () => {
+    await cluster.send("HEAD", "/v1/kv/cart/1");
+    // Reads are logged with the shard's next write.
+    await cluster.command("APPEND", "cart/1", "x");
+    await tab.click("Scan again");
+    return /cart\/1.* of 15/.test(await tab.panel("Hot keys").textContent());
+  });
   await tab.visit("keys/namespaces");
-  await tab.sees("Namespaces", /carts.*KiB of 3 MiB/);
+  await tab.sees("Namespaces", /carts.*KiB of 2 MiB/);
   await tab.visit("clients?filter=billing");
   await tab.sees("Connections", "<b>billing</b>");
   assert.equal(await tab.panel("Connections").locator("tbody tr").count(), 1);
@@ -74,8 +78,32 @@ test("each page shows a healthy cluster", async (t) => {
   await tab.sees("Locks", /jobs\/nightly.*holds.*first.*waits, place 1.*second/);
 });
 
+test("lag, a move and a violation, planted in the responses, are shown", async (t) => {
+  const tab = await openTab(t);
+  const plant = (path, change) =>
+    tab.page.route(`**${path}*`, async (route) => {
+      const json = await fixture.cluster.json("GET", route.request().url().slice(tab.url.length));
+      change(json);
+      await route.fulfill({ json });
+    });
+  await plant("/v1/cluster/status", ({ shards: [, shard] }) =>
+    Object.assign(shard, { leader: 1, voters: [1, 2], behind: { 2: 5200 } }),
+  );
+  await plant("/v1/operations", ({ operations }) =>
+    operations.push({ kind: "add", node: 3, state: "running", begun_ms: Date.now(), changes_made: 1, changes_left: 2 }),
+  );
+  await plant("/v1/activity", ({ probe }) => Object.assign(probe, { violations: 1, last_violation: "a lost write" }));
+  await tab.visit("topology?shard=1");
+  await tab.sees("Replicas", /Add n31 of 3 changes.*n2behind by 5\.2K entries.*n3being copied here/);
+  await tab.visit("overview");
+  await tab.sees("Activity", /found a violation: a lost write.*3 violations/);
+  await tab.page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
 test("each page fits a narrow, dark screen", async (t) => {
-  const tab = await openTab(t, { viewport: { width: 375, height: 700 }, colorScheme: "dark" });
+  const tab = await sharedTab(t);
+  await tab.page.setViewportSize({ width: 375, height: 700 });
+  await tab.page.emulateMedia({ colorScheme: "dark" });
   for (const view of [...PAGES, "keys?key=cart/1&live=1", "topology?shard=0"]) {
     await tab.visit(view);
     await tab.assertFitsWidth();
@@ -84,11 +112,12 @@ test("each page fits a narrow, dark screen", async (t) => {
   assert.equal(await background(), "rgb(14, 17, 23)");
   await tab.click("Switch between light and dark");
   assert.equal(await background(), "rgb(244, 245, 248)");
+  await tab.page.setViewportSize({ width: 1400, height: 900 });
 });
 
 test("each page works during a failover, which loses nothing", async (t) => {
   const { cluster } = fixture;
-  const tab = await openTab(t);
+  const tab = await sharedTab(t);
   tab.expectedFailures = [LOST_NODE];
   // The node that serves the page, which must outlive it.
   const { node } = await cluster.json("GET", "/v1/cluster/status");
@@ -120,12 +149,10 @@ test("login and each page work without a quorum, and recover with it", async (t)
   const [paused] = nodes.filter(({ state }) => state === "running");
   const tab = await openTab(t, { token: null });
   tab.expectedFailures = [LOST_NODE, /401.*whoami/];
-  const before = await openTab(t);
-  before.expectedFailures = [LOST_NODE];
+  const before = await sharedTab(t);
   await before.visit("topology");
   await before.click(`Pause n${paused.id}`);
   await before.page.getByRole("cell", { name: "without a leader" }).first().waitFor();
-  await before.page.goto("about:blank");
 
   await tab.visit("overview");
   await tab.page.getByLabel("Token or password").fill(cluster.token);
@@ -156,7 +183,7 @@ test("login and each page work without a quorum, and recover with it", async (t)
 });
 
 test("a page keeps its last data, with its age, when no node answers", async (t) => {
-  const tab = await openTab(t);
+  const tab = await sharedTab(t);
   tab.expectedFailures = [LOST_NODE];
   await tab.visit("overview");
   await tab.sees("Cluster", "3/3 nodes");

@@ -39,7 +39,7 @@ test("markup, control characters and binary are shown as text", async (t) => {
     ],
   ];
   for (const [key, value] of cases) await cluster.put(key, value);
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   await tab.visit("keys?prefix=odd/&flat=1");
   for (const [, , name, value] of cases) {
     await tab.page
@@ -73,7 +73,7 @@ test("each type is shown fittingly, a page at a time", async (t) => {
     [["RPUSH", "list", ...numbers.map((n) => `item${n}`)], /Elements60.*49item49/, /59item59/],
     [["ZADD", "zset", ...numbers.flatMap((n) => [`${n}.5`, `m${n}`])], /sorted set.*49m4949\.5/, /59m5959\.5/],
   ];
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   for (const [command, firstPage, secondPage] of cases) {
     await cluster.command(...command);
     await tab.visit(keyView(command[1]));
@@ -95,7 +95,7 @@ test("folders are skipped rather than listed, and the keyboard browses them", as
   await fixture.cluster.send("POST", "/v1/batch?db=3&timeout=30s", {
     ops: keys.map((key) => ({ put: { key, value: `value of ${key}` } })),
   });
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   const { keyboard } = tab.page;
   let lists = 0;
   tab.page.on("request", (request) => (lists += request.url().includes("limit=")));
@@ -125,7 +125,7 @@ test("folders are skipped rather than listed, and the keyboard browses them", as
 
 test("an edit keeps the TTL, and every byte that it does not change", async (t) => {
   const { cluster } = fixture;
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   for (const [value, typed, added] of [
     ["\ufeffa\r\nb\\n\r\n", "c", "c"],
     [ALL_BYTES, " 0d", "\r"],
@@ -147,7 +147,7 @@ test("an edit keeps the TTL, and every byte that it does not change", async (t) 
 
 test("a conflict shows both values, and overwrites or deletes nothing unasked", async (t) => {
   const { cluster } = fixture;
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   tab.expectedFailures = [/412/];
   await cluster.put("raced", "colour: red");
   await tab.visit(keyView("raced"));
@@ -182,7 +182,7 @@ test("a conflict shows both values, and overwrites or deletes nothing unasked", 
 
 test("elements of collections are edited and removed with a check too", async (t) => {
   const { cluster } = fixture;
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   const cases = [
     [
       ["HSET", "user", "age", "1"],
@@ -224,7 +224,7 @@ test("elements of collections are edited and removed with a check too", async (t
 
 test("live changes reach the feed, the list and the open key", async (t) => {
   const { cluster } = fixture;
-  const tab = await fixture.openTab(t);
+  const tab = await fixture.sharedTab(t);
   await tab.visit("keys?prefix=live/&key=live/%3Cb%3E&live=1");
   await tab.sees(tab.panel("Live changes").locator(".badge"), "live");
   await cluster.put("elsewhere", "no");
@@ -238,7 +238,8 @@ test("live changes reach the feed, the list and the open key", async (t) => {
 test("a hidden tab and a page that was left send no requests", async (t) => {
   const tab = await fixture.openTab(t);
   const { page } = tab;
-  // The clock is faked, so that minutes pass at once. The page counts its own requests, so that none is seen late.
+  // The clock is faked, so that minutes pass at once. That affects all tabs, so this test is the last.
+  // The page counts its own requests, so that none is seen late.
   await page.clock.install();
   await page.addInitScript(() => {
     const send = fetch;

@@ -29,7 +29,7 @@ async function main(file) {
   await cluster.send("POST", "/v1/dev/nodes/3/kill");
   await sleep(20_000);
   const browser = await launch();
-  const tab = await Tab.open(browser, cluster.url, { viewport: { width: 1400, height: 800 } });
+  const tab = await Tab.open(browser, cluster.url);
   await tab.visit("overview?range=1m");
   await tab.sees("Cluster", "Degraded");
   await tab.page.screenshot({ path: file, fullPage: true });

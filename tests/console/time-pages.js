@@ -23,6 +23,7 @@ async function main([url, ...views]) {
     const [times, errors] = [[], new Set()];
     for (let run = 0; run < RUNS; run++) {
       const tab = await Tab.open(browser, new URL(url).origin, { token });
+      await (await tab.page.context().newCDPSession(tab.page)).send("Network.clearBrowserCache");
       await tab.page.addInitScript(recordOpening);
       await tab.visit(view);
       if (await tab.page.locator(".login").count())

@@ -49,7 +49,10 @@ function cursorHandlers(points, index, moveCursor) {
 }
 
 /** A series is `{field, label, kind}`, where the kind is first, second or failed. `marksMs` are times to mark. */
-export function chart({ title, detail, series, format, top, isBytes }, { points, marksMs, cursorMs, moveCursor }) {
+export function chart(
+  { title, detail, series, format, top, isBytes, whenEmpty = "No samples yet" },
+  { points, marksMs, cursorMs, moveCursor },
+) {
   top ??= axisTop(Math.max(...series.flatMap(({ field }) => points.map((point) => point[field] ?? 0))), isBytes);
   const [startMs, endMs] = [points[0].atMs, points.at(-1).atMs];
   const cursor = points.findIndex((point) => point.atMs === cursorMs);
@@ -64,8 +67,11 @@ export function chart({ title, detail, series, format, top, isBytes }, { points,
     ];
   };
   const time = (atMs, anchor) => svg("text", { x: x(atMs), y: "100%", dy: 17, "text-anchor": anchor }, clock(atMs));
-  const legend = ({ field, label, kind }) =>
-    h("span", h(`i.swatch.${kind}`), h("b", format(points[index][field])), ` ${label}`);
+  const legend = ({ field, label, kind }) => {
+    const value = points[index][field];
+    return h("span", h(`i.swatch.${kind}`), h("b", value === undefined ? "" : `${format(value)} `), label);
+  };
+  const isEmpty = points.every((point) => point[series[0].field] === undefined);
   return h(
     "figure.tile.chart",
     { "aria-label": title },
@@ -74,7 +80,8 @@ export function chart({ title, detail, series, format, top, isBytes }, { points,
     svg(
       "svg.plot",
       { tabindex: 0, role: "img", "aria-label": `${title} over time`, ...cursorHandlers(points, index, moveCursor) },
-      [0, 0.5, 1].map(gridLine),
+      (isEmpty ? [0] : [0, 0.5, 1]).map(gridLine),
+      isEmpty && svg("text", { x: "50%", y: "50%", "text-anchor": "middle" }, whenEmpty),
       time(startMs, "start"),
       time(endMs, "end"),
       svg(

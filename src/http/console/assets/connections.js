@@ -20,7 +20,7 @@ const COLUMNS = [
   ["Name", (client) => text(client.name)],
   ["Last command", (client) => text(client.command), "wide"],
   ["Database", (client) => count(client.db), "number"],
-  ["Idle", (client) => duration(client.idle_ms), "number"],
+  ["Idle", (client) => (client.idle_ms === null ? "busy" : duration(client.idle_ms)), "number"],
   ["Age", (client) => duration(client.age_ms), "number"],
 ];
 

@@ -48,7 +48,7 @@ function electionBursts(elections) {
   return bursts;
 }
 
-export function history(elections, operations) {
+export function history({ elections, operations }) {
   const names = (shards) =>
     [...shards]
       .sort((a, b) => a - b)

@@ -48,7 +48,7 @@ const COLUMNS = [
     "Key",
     (change) =>
       change.type === "gap"
-        ? `Changes of shard s${change.shard} may be missing here.`
+        ? `Changes ${change.shard === undefined ? "while the tab was hidden" : `of shard s${change.shard}`} may be missing here.`
         : h("a", { href: keyHref(keyOf(change)) }, showBytes(keyOf(change))),
     "wide",
   ],
@@ -79,6 +79,8 @@ export function liveChanges({ db, prefix }, signal, onChanges) {
   const connect = () =>
     stream({ db, prefix64: prefix ? toBase64(prefix) : null, after: position }, signal, onEvent).catch((error) => {
       if (!(error instanceof ApiError)) reportError(error);
+      // A tab can be hidden for hours, which is too much to catch up with.
+      if (document.hidden) onEvent({ type: "gap", position: null });
       const isFinal = 400 <= error.status && error.status < 500;
       showState("warn", isFinal ? "stopped" : "reconnecting", error);
       if (!isFinal) later(POLL_MS, signal, connect);

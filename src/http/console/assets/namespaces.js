@@ -37,7 +37,7 @@ const COLUMNS = [
   ["Evicted", (it) => count(it.evicted), "number"],
   ["Policy", (it) => it.policy ?? NONE],
   ["Default TTL", (it) => duration(it.default_ttl_ms), "number"],
-  ["Largest value", (it) => size(it.max_value_bytes), "number"],
+  ["Value limit", (it) => size(it.max_value_bytes), "number"],
 ];
 
 async function load(status) {

@@ -30,10 +30,18 @@ const chartSpecs = (memoryLimit) => [
   {
     title: "Latency",
     detail: "slowest node",
+    whenEmpty: "No requests in this period",
     format: latency,
     series: [line("p50Us", "median"), line("p99Us", "p99", "second")],
   },
-  { title: "Hit ratio", detail: "of all reads", format: percent, top: 1, series: [line("hitRatio", "hits")] },
+  {
+    title: "Hit ratio",
+    detail: "of all reads",
+    whenEmpty: "No reads in this period",
+    format: percent,
+    top: 1,
+    series: [line("hitRatio", "hits")],
+  },
   {
     title: "Memory",
     detail: `fullest node${memoryLimit ? `; data limit ${size(memoryLimit)}` : ""}`,
@@ -71,11 +79,15 @@ function probeResults(probes) {
       ["Answered", `${answered}%`],
       ["p99", latency(Math.max(...probes.map((probe) => probe.latency_p99_us ?? 0)) || null)],
     ]),
-    probes
-      .filter((probe) => probe.last_violation)
-      .map((probe) => note("bad", `n${probe.node}: `, showText(probe.last_violation))),
   ];
 }
+
+const violationNotes = (probes) =>
+  probes
+    .filter((probe) => probe.last_violation)
+    .map((probe) =>
+      note("bad", h("b", `The probe on n${probe.node} found a violation: `), showText(probe.last_violation)),
+    );
 
 const probeTile = (probes) =>
   h(
@@ -84,6 +96,15 @@ const probeTile = (probes) =>
     h("figcaption", h("h3", "Correctness probe"), h("small", "since each node started")),
     probeResults(probes),
   );
+
+/** Returns the times of elections, without those too close to another to tell apart. */
+function electionMarks(elections, rangeMs) {
+  const marksMs = [];
+  for (const atMs of elections.map((election) => election.at_ms).sort((a, b) => a - b)) {
+    if (!marksMs.length || marksMs.at(-1) + rangeMs / 50 < atMs) marksMs.push(atMs);
+  }
+  return marksMs;
+}
 
 export function overviewPage({ signal, params, status, me }) {
   const feed = new Feed(signal, () => loadActivity(status));
@@ -108,10 +129,10 @@ export function overviewPage({ signal, params, status, me }) {
       ),
     );
     const points = clusterPoints(data, range.ms);
-    const marksMs = [...new Set(data.elections.map((election) => Math.round(election.at_ms / 1000) * 1000))];
+    const marksMs = electionMarks(data.elections, range.ms);
     const charts = chartSpecs(limit.data).map((spec) => chart(spec, { points, marksMs, cursorMs, moveCursor }));
     return [
-      h("div", missingNote(data.missing)),
+      h("div", violationNotes(data.probes), missingNote(data.missing)),
       h("div.tiles", charts, probeTile(data.probes)),
       h("p.footnote", "Dotted vertical lines mark elections."),
     ];

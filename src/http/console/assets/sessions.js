@@ -11,6 +11,8 @@ import { badge, empty, table } from "./widgets.js";
 
 const PAGE_SESSIONS = 100;
 const LOCKS_MAX = 50;
+/** Without a quorum, the default would leave the page empty for 5 s. */
+const TIMEOUT = "2s";
 /** Locks are found only through their sessions, a request each. Polls are spaced to average ten requests a second. */
 const MS_PER_REQUEST = 100;
 
@@ -20,12 +22,14 @@ async function getEach(paths) {
   const results = [];
   // A browser has six connections to a host, and other panels need some.
   for (let at = 0; at < paths.length; at += 4)
-    results.push(...(await Promise.all(paths.slice(at, at + 4).map((path) => get(path).catch(skip)))));
+    results.push(
+      ...(await Promise.all(paths.slice(at, at + 4).map((path) => get(path, { timeout: TIMEOUT }).catch(skip)))),
+    );
   return results;
 }
 
 async function load(after, previous, publish) {
-  const { sessions: listed } = await get("/v1/sessions", { after });
+  const { sessions: listed } = await get("/v1/sessions", { after, timeout: TIMEOUT });
   const next = listed.length === PAGE_SESSIONS ? listed.at(-1).id : null;
   if (!previous && listed.length) publish({ sessions: listed, next });
   const sessions = (await getEach(listed.map(({ id }) => `/v1/sessions/${id}`))).filter(Boolean);

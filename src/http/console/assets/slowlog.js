@@ -4,7 +4,7 @@ import { h, patch } from "./dom.js";
 import { showText } from "./escapes.js";
 import { Feed } from "./feed.js";
 import { filterBox } from "./filter.js";
-import { latency, moment } from "./format.js";
+import { latency, moment, NONE } from "./format.js";
 import { askEachNode, gather, missingNote } from "./nodes.js";
 import { adminsOnly, panel } from "./panel.js";
 import { bar, choices, table } from "./widgets.js";
@@ -13,13 +13,13 @@ const ROWS_MAX = 200;
 const STAGES = [
   ["second", "queue: waiting to be proposed"],
   ["first", "commit: disk and majority"],
-  ["rest", "the rest, and all of a read"],
+  ["rest", "the rest, such as forwarding"],
 ];
 
-function stages(request, slowestUs) {
-  const [queueUs, commitUs] = [request.queue_us ?? 0, request.commit_us ?? 0];
-  const parts = [queueUs, commitUs, request.total_us - queueUs - commitUs];
-  return bar(parts.map((us, index) => [us / Math.max(1, slowestUs), STAGES[index][0]]));
+function stages({ total_us: totalUs, queue_us: queueUs, commit_us: commitUs }) {
+  if (commitUs === null) return NONE;
+  const parts = [queueUs, commitUs, totalUs - queueUs - commitUs];
+  return bar(parts.map((us, index) => [us / Math.max(1, totalUs), STAGES[index][0]]));
 }
 
 export function slowLogPage({ signal, params, status, me }) {
@@ -46,7 +46,6 @@ export function slowLogPage({ signal, params, status, me }) {
       .filter(matches)
       .sort((a, b) => b[field] - a[field])
       .slice(0, ROWS_MAX);
-    const slowestUs = Math.max(...requests.map((it) => it.total_us));
     const columns = [
       ["Time", (it) => moment(it.at_ms)],
       ["Node", (it) => `n${it.node}`, "extra"],
@@ -55,7 +54,7 @@ export function slowLogPage({ signal, params, status, me }) {
       ["Total", (it) => h("b", latency(it.total_us)), "number"],
       ["Queue", (it) => latency(it.queue_us), "number"],
       ["Commit", (it) => latency(it.commit_us), "number"],
-      ["Stages", (it) => stages(it, slowestUs), "extra"],
+      ["Stages", stages, "extra"],
     ];
     return [
       h("div", missingNote(missing)),

@@ -72,28 +72,32 @@ function nodeTable(nodes, detailsOf) {
   return table(columns, nodes, "This node belongs to no cluster yet.");
 }
 
+async function loadEvents(status) {
+  const [{ operations }, elections] = await Promise.all([get("/v1/operations"), loadElections(status)]);
+  return { operations, elections };
+}
+
 export function topologyPage({ signal, params, status, me }) {
   const details = new Feed(signal, () => get("/v1/cluster/nodes"));
-  const operations = new Feed(signal, async () => (await get("/v1/operations")).operations);
-  const elections = new Feed(signal, () => loadElections(status));
+  const events = new Feed(signal, () => loadEvents(status));
   const detailsOf = (id) => details.data?.nodes.find((node) => node.id === id) ?? {};
   const renderShards = (report) => {
     if (!report.shards.length) return empty("No shard is known.");
     const shard = report.shards.find(({ id }) => String(id) === params.get("shard"));
     return [
-      moves(operations.data ?? []),
+      moves(events.data?.operations ?? []),
       matrix(report, (id) => detailsOf(id).zone ?? "", shard?.id),
       shard && shardDetails(shard, report.nodes),
     ];
   };
-  const shards = panel("Replicas", status, renderShards, { signal, also: [details, operations] });
+  const shards = panel("Replicas", status, renderShards, { signal, also: [details, events] });
   return {
     element: h(
       "div.stack",
       devPanel({ signal, status, me }),
       shards.element,
       panel("Nodes", details, () => status.data && nodeTable(status.data.nodes, detailsOf), { also: [status] }).element,
-      panel("History", operations, (changes) => history(elections.data ?? [], changes), { also: [elections] }).element,
+      panel("History", events, history).element,
     ),
     update(next) {
       params = next;

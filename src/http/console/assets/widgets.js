@@ -1,6 +1,7 @@
 // Small pieces that several pages show. A state always has a shape or a word, and never only a colour.
 
 import { h, svg } from "./dom.js";
+import { NONE } from "./format.js";
 import { hrefWith } from "./route.js";
 
 const RING = "M8 1.75a6.25 6.25 0 1 0 0 12.5 6.25 6.25 0 0 0 0-12.5z";
@@ -25,7 +26,8 @@ export const empty = (...content) => h("p.empty", content);
 export const button = (label, onclick, attributes = {}) =>
   h("button", { type: "button", onclick, ...attributes }, label);
 
-export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** Names such as n1 and memory_max stay as they are. */
+export const capitalize = (text) => text.replace(/^[a-z](?![a-z]*[\d_])/, (letter) => letter.toUpperCase());
 
 /** The server quotes commands in backticks. */
 export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
@@ -60,10 +62,14 @@ export function table(columns, rows, whenEmpty) {
     "tr",
     columns.map(([heading, , classes]) => h("th", { scope: "col", class: classes }, heading)),
   );
+  const toCell = (row, [heading, cell, classes = ""]) => {
+    const content = cell(row);
+    return h("td", { class: content === NONE ? `${classes} muted extra` : classes, "data-label": heading }, content);
+  };
   const body = rows.map((row) =>
     h(
       "tr",
-      columns.map(([heading, cell, classes]) => h("td", { class: classes, "data-label": heading }, cell(row))),
+      columns.map((column) => toCell(row, column)),
     ),
   );
   return h("div.scroll", h("table.records", h("thead", head), h("tbody", body)));
