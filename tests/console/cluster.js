@@ -10,7 +10,7 @@ const path = require("node:path");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 /** Above the ports of the other tests and scripts, and below the ephemeral range. */
-const BASE_PORTS = [27_000, 31_600];
+const FIRST_PORT = 27_000;
 const DEADLINE_MS = 60_000;
 
 /** Returns the first truthy result of `attempt`. Until the deadline, an error counts as a miss. */
@@ -27,25 +27,35 @@ async function until(what, attempt) {
   }
 }
 
-const isFree = (port) =>
+/** Returns a server on this port, or null if it is taken. */
+const listen = (port) =>
   new Promise((resolve) => {
-    const server = net.createServer().on("error", () => resolve(false));
-    server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
+    const server = net.createServer().on("error", () => resolve(null));
+    server.listen(port, "127.0.0.1", () => resolve(server.unref()));
   });
 
-const freeBasePort = (nodes) =>
+async function isFree(port) {
+  const server = await listen(port);
+  return server && new Promise((resolve) => server.close(() => resolve(true)));
+}
+
+/** No two of these bases share a port. Holding one more port claims a base against tests that start meanwhile. */
+const claimBasePort = (nodes) =>
   until("free ports", async () => {
-    const base = randomInt(...BASE_PORTS);
+    const base = FIRST_PORT + 400 * randomInt(12) + 10 * randomInt(10);
     const ports = [0, 100, 200, 300].flatMap((offset) =>
       Array.from({ length: nodes + 1 }, (_, id) => base + offset + id),
     );
-    return (await Promise.all(ports.map(isFree))).every(Boolean) && base;
+    return (await listen(base + 9)) && (await Promise.all(ports.map(isFree))).every(Boolean) && base;
   });
+
+// The test runner ends a file that takes too long with this signal, which would skip the handlers of "exit".
+process.once("SIGTERM", () => process.exit(1));
 
 class Cluster {
   static async start({ nodes, shards, hasToken = false, env = {} }) {
     const cluster = new Cluster();
-    const base = await freeBasePort(nodes);
+    const base = await claimBasePort(nodes);
     const folder = fs.mkdtempSync(path.join(os.tmpdir(), "steadfast-console-"));
     const args = ["dev", "--nodes", nodes, "--shards", shards, "--base-port", base];
     if (hasToken) {

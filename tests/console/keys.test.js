@@ -1,6 +1,7 @@
 // The Keys page, on a node that requires no login.
 
 const assert = require("node:assert/strict");
+const fs = require("node:fs");
 const { test } = require("node:test");
 const { setUp } = require("./browser.js");
 const { until } = require("./cluster.js");
@@ -51,6 +52,8 @@ test("markup, control characters and binary are shown as text", async (t) => {
   }
   await tab.page.reload();
   await tab.sees(shownValue(tab), "fe 3c 62 3e");
+  const [download] = await Promise.all([tab.page.waitForEvent("download"), tab.click("Download")]);
+  assert.deepEqual(fs.readFileSync(await download.path()), cases.at(-1)[1]);
 
   await cluster.command("HSET", "odd/hash", MARKUP, { base64url: "_wA" });
   await tab.visit(keyView("odd/hash"));
@@ -148,7 +151,7 @@ test("an edit keeps the TTL, and every byte that it does not change", async (t) 
 test("a conflict shows both values, and overwrites or deletes nothing unasked", async (t) => {
   const { cluster } = fixture;
   const tab = await fixture.sharedTab(t);
-  tab.expectedFailures = [/412/];
+  tab.expectedFailures = [/status of 412/];
   await cluster.put("raced", "colour: red");
   await tab.visit(keyView("raced"));
   await tab.click("Edit");

@@ -66,7 +66,7 @@ test("a confined user sees and changes only their prefix, and is told why", asyn
   };
   await edit("shop/cart/1");
   await tab.sees("Key", "edited");
-  tab.expectedFailures.push(/403/);
+  tab.expectedFailures.push(/status of 403/);
   await edit("shop/price");
   await tab.sees(tab.dialog(), /You do not have permission.*Nothing was changed/);
   await tab.click("Cancel");
@@ -74,7 +74,7 @@ test("a confined user sees and changes only their prefix, and is told why", asyn
   await tab.sees("Key", "You do not have permission");
   assert.doesNotMatch(await tab.page.locator("main").innerText(), /value of payroll/);
 
-  tab.expectedFailures.push(/401/);
+  tab.expectedFailures.push(/status of 401/);
   await cluster.send("DELETE", "/v1/users/ann?timeout=30s");
   await tab.page.getByLabel("Token or password").waitFor();
 });

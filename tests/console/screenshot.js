@@ -11,7 +11,7 @@ const CLIENTS = 4;
 
 /** Acts as a cache's client: reads pages, some far more often than others, and stores those that it misses. */
 async function browse(cluster, signal) {
-  const [url, page] = [`http://127.0.0.1:${cluster.base + 1}`, "x".repeat(32_000)];
+  const [url, page] = [`http://127.0.0.1:${cluster.base + 1}`, "x".repeat(8000)];
   while (!signal.aborted) {
     const target = `${url}/v1/kv/page/${Math.floor(8000 * Math.random() ** 8)}`;
     const { status } = await fetch(target, { method: "HEAD" });
@@ -21,15 +21,15 @@ async function browse(cluster, signal) {
 }
 
 async function main(file) {
-  const cluster = await Cluster.start({ nodes: 3, shards: 6, env: { STEADFAST_MEMORY_MAX: "32MiB" } });
+  const cluster = await Cluster.start({ nodes: 3, shards: 6, env: { STEADFAST_MEMORY_MAX: "4MiB" } });
   await cluster.send("PUT", "/v1/eviction", { policy: "allkeys-lfu" });
+  const browser = await launch();
+  const tab = await Tab.open(browser, cluster.url);
   const load = new AbortController();
   const clients = Array.from({ length: CLIENTS }, () => browse(cluster, load.signal));
   await sleep(42_000);
   await cluster.send("POST", "/v1/dev/nodes/3/kill");
   await sleep(20_000);
-  const browser = await launch();
-  const tab = await Tab.open(browser, cluster.url);
   await tab.visit("overview?range=1m");
   await tab.sees("Cluster", "Degraded");
   await tab.page.screenshot({ path: file, fullPage: true });

@@ -91,7 +91,7 @@ export function chart(
       ),
       svg(
         "g",
-        marksMs.filter((atMs) => startMs <= atMs && atMs <= endMs).map((atMs) => vertical("mark", atMs)),
+        marksMs.filter((atMs) => !isEmpty && startMs <= atMs && atMs <= endMs).map((atMs) => vertical("mark", atMs)),
       ),
       0 <= cursor && vertical("cursor", cursorMs),
     ),

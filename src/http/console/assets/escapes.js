@@ -4,6 +4,9 @@ import { fromText, hexByte, toText } from "./bytes.js";
 import { h } from "./dom.js";
 
 const HIDDEN = /([\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]|(?! )\p{Zs})/u;
+/** A run of well-formed UTF-8 (RFC 3629, section 4), or else one byte. */
+const UTF8_OR_STRAY =
+  /(?:[^\x80-\xff]|(?:[\xc2-\xdf]|\xe0[\xa0-\xbf]|\xed[\x80-\x9f]|(?:[\xe1-\xec\xee\xef]|\xf0[\x90-\xbf]|[\xf1-\xf3][\x80-\xbf]|\xf4[\x80-\x8f])[\x80-\xbf])[\x80-\xbf])+|([^])/g;
 const NAMED = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
 
 function escapeCharacter(character) {
@@ -25,13 +28,11 @@ function runs(bytes, multiline) {
     });
   const whole = toText(bytes);
   if (whole !== null) addText(whole);
-  for (let at = 0; whole === null && at < bytes.length;) {
-    const lead = bytes.charCodeAt(at);
-    const length = lead < 0xc0 ? 1 : Math.clz32(~lead << 24);
-    const text = toText(bytes.slice(at, at + length));
-    if (text === null) add(`\\x${hexByte(bytes[at])}`, true);
-    else addText(text);
-    at += text === null ? 1 : length;
+  else {
+    for (const [piece, stray] of bytes.matchAll(UTF8_OR_STRAY)) {
+      if (stray) add(`\\x${hexByte(stray)}`, true);
+      else addText(toText(piece));
+    }
   }
   return parts;
 }

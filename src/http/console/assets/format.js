@@ -36,6 +36,8 @@ export const duration = orNone((ms) => {
   return s < 86_400 ? pair(s / 3600, "h", (s / 60) % 60, "min") : pair(s / 86_400, "d", (s / 3600) % 24, "h");
 });
 
+export const timeLeft = (endMs) => (endMs <= Date.now() ? "expired" : duration(endMs - Date.now()));
+
 export const clock = (unixMs) => new Date(unixMs).toLocaleTimeString("en-GB");
 
 /** The local time, with the date unless that is today. */

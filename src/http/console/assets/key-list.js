@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { showBytes } from "./escapes.js";
 import { Feed } from "./feed.js";
-import { count, duration } from "./format.js";
+import { count, timeLeft } from "./format.js";
 import { followQuorum, readConsistency, staleNote } from "./quorum.js";
 import { listRows, PAGE_ROWS, splitPath } from "./listing.js";
 import { panel } from "./panel.js";
@@ -34,7 +34,7 @@ function rowLink(row, parent, selected) {
       h("small", `${count(row.count)}${row.hasMore ? "+" : ""} keys`),
     );
   }
-  const ttl = row.expiresAtMs !== null && h("small", { title: "Time to live" }, duration(row.expiresAtMs - Date.now()));
+  const ttl = row.expiresAtMs !== null && h("small", { title: "Time to live" }, timeLeft(row.expiresAtMs));
   return h(
     "a",
     { href: keyHref(row.key), "aria-current": row.key === selected && "true" },
@@ -96,6 +96,8 @@ export function keyList(scope, { signal, status, me }) {
   };
   const view = panel("Keys", feed, render, {
     tools: button("Refresh", () => feed.refresh(), { class: "small" }),
+    // So that TTLs count down.
+    also: [status],
     kind: "key-list",
   });
   return { ...view, refresh: () => feed.refresh(), refreshIfIdle: () => feed.isLoading || feed.refresh() };

@@ -4,7 +4,7 @@ import { COLLECTIONS, GROUP_COLUMNS } from "./collections.js";
 import { h } from "./dom.js";
 import { showBytes } from "./escapes.js";
 import { Feed } from "./feed.js";
-import { count, duration, NONE, size } from "./format.js";
+import { count, NONE, size, timeLeft } from "./format.js";
 import { Key } from "./key.js";
 import { deleteKey, downloadValue, editElement, editString, removeElement } from "./key-actions.js";
 import { keyHref, typeTag } from "./key-list.js";
@@ -59,7 +59,7 @@ function collectionView(key, found, at, onChange) {
 function keyFacts({ type, expiresAtMs, revision, length, elements, distinct, shard }) {
   return facts([
     ["Type", typeTag(type)],
-    ["TTL", expiresAtMs === null ? "none" : duration(expiresAtMs - Date.now())],
+    ["TTL", expiresAtMs === null ? "none" : timeLeft(expiresAtMs)],
     ["Revision", revision ?? NONE],
     ["Size", size(length)],
     elements !== undefined && ["Elements", count(elements)],

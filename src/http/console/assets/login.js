@@ -42,7 +42,8 @@ function showForm(resolve) {
       login.set(authorization);
       resolve(me);
     } catch (error) {
-      patch(failure, note("bad", errorText(error)));
+      // The hint of a 401 is about headers and curl.
+      patch(failure, note("bad", errorText(error.status === 401 ? { message: error.message } : error)));
       submit.disabled = false;
       secret.select();
     }

@@ -75,7 +75,11 @@ export function matrix({ nodes, shards }, zoneOf, selected) {
   return [
     h(
       "div.scroll",
-      h("table.matrix", h("thead", h("tr", h("th", { scope: "col" }, "Shard"), shards.map(heading))), zones.map(group)),
+      h(
+        "table.matrix",
+        h("thead", h("tr", h("th", { scope: "col" }, plural(shards.length, "shard")), shards.map(heading))),
+        zones.map(group),
+      ),
     ),
     h(
       "p.footnote",

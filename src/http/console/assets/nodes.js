@@ -1,6 +1,6 @@
 // Asks every node the same question, through the one that served the page.
 
-import { get } from "./api.js";
+import { ApiError, get } from "./api.js";
 import { nodeNames } from "./format.js";
 import { note } from "./widgets.js";
 
@@ -12,6 +12,7 @@ export async function askEachNode(status, path, query = () => ({}), signal = und
   await status.settled;
   if (!status.data) throw status.error;
   const { nodes } = status.data;
+  if (!nodes.length) throw new ApiError({ status: 503, detail: "this node belongs to no cluster yet" });
   const asked = nodes.filter((node) => node.up).map((node) => node.id);
   const results = await Promise.allSettled(
     asked.map(async (node) => ({ ...(await get(path, { ...query(node), node }, signal)), node })),

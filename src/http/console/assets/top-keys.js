@@ -43,7 +43,7 @@ export function topKeysPage({ signal, status, me }, by) {
       by === "bytes"
         ? "There are no keys."
         : prose(
-            "No use is recorded. Uses are counted only for eviction: under a policy such as `allkeys-lfu`, once memory or a quota is half full.",
+            "No use is recorded. Uses are counted only for eviction: under a policy such as `allkeys-lfu`, once memory is half full.",
           );
     return [h("div", unledNote(status) || missingNote(missing)), table(columns.filter(Boolean), keys, none)];
   };
