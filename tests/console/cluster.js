@@ -9,8 +9,8 @@ const os = require("node:os");
 const path = require("node:path");
 const { setTimeout: sleep } = require("node:timers/promises");
 
-/** Above the ports of the other tests and scripts, and below the ephemeral range. */
-const FIRST_PORT = 27_000;
+/** Up to 17,599: apart from the ports of the other tests and scripts, and below the ephemeral range. */
+const FIRST_PORT = 15_200;
 const DEADLINE_MS = 60_000;
 
 /** Returns the first truthy result of `attempt`. Until the deadline, an error counts as a miss. */
@@ -42,7 +42,7 @@ async function isFree(port) {
 /** No two of these bases share a port. Holding one more port claims a base against tests that start meanwhile. */
 const claimBasePort = (nodes) =>
   until("free ports", async () => {
-    const base = FIRST_PORT + 400 * randomInt(12) + 10 * randomInt(10);
+    const base = FIRST_PORT + 400 * randomInt(6) + 10 * randomInt(10);
     const ports = [0, 100, 200, 300].flatMap((offset) =>
       Array.from({ length: nodes + 1 }, (_, id) => base + offset + id),
     );
