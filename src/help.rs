@@ -9,7 +9,10 @@ use crate::suggestions;
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export", "import"]),
     ("Coordination", &["lock", "elect", "register", "session"]),
-    ("Cluster", &["cluster", "node", "shard", "placement", "namespace", "cache", "keys", "backup", "restore"]),
+    (
+        "Cluster",
+        &["cluster", "doctor", "node", "shard", "placement", "namespace", "cache", "keys", "backup", "restore"],
+    ),
     ("Access", &["user", "role", "token", "certs"]),
     ("Server", &["start", "dev"]),
     ("Tools", &["bench", "jepsen", "completions", "version", "help"]),

@@ -24,6 +24,7 @@ mod backup;
 mod certs;
 mod config;
 mod dev;
+mod diagnostics;
 mod directory;
 mod help;
 mod http;

@@ -29,6 +29,7 @@ use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
 use crate::access::token_file::reload_token;
 use crate::config::{ServerFlags, ValidatedConfig};
+use crate::diagnostics::DiagnosticsSource;
 use crate::http::{FILES_WANTED, HttpSharedState};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
 use crate::memory::{self, ClientMemoryPools};
@@ -173,7 +174,8 @@ async fn serve_node(
         listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
         ports.0.push(port);
     }
-    let app = HttpSharedState::new(node.clone(), gate, tls.clone(), files, memory, ports);
+    let mut app = HttpSharedState::new(node.clone(), gate, tls.clone(), files, memory, ports);
+    app.diagnostics = Arc::new(DiagnosticsSource::new(&config, recommended_file_limit(redis_ports)));
     let app = Arc::new(if has_dev_link { app.linked_to_dev()? } else { app });
     let _sampler = app.start_monitoring();
     listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));

@@ -19,6 +19,7 @@ pub(crate) use self::layer::{ConfigLayer, HELP, ServerFlags};
 pub(crate) use self::units::ByteSizeSetting;
 
 mod check;
+mod effective;
 mod error;
 mod keys;
 mod layer;
@@ -107,6 +108,15 @@ mod tests {
         assert_eq!(config.http_advertise, PeerAddress("127.0.0.1:7301".to_owned()));
         assert_eq!(config.peer_advertise, PeerAddress("127.0.0.1:7401".to_owned()));
         assert_eq!(config.settings, NodeTuning::default());
+    }
+
+    #[test]
+    fn diagnostics_have_every_setting() {
+        let effective = config_from_flags(&[]).expect("defaults").effective_settings();
+        // Only its effect is kept.
+        let mut names: Vec<_> = keys::SETTINGS.iter().map(|it| it.name).filter(|name| *name != "insecure").collect();
+        names.sort_unstable();
+        assert_eq!(effective.keys().collect::<Vec<_>>(), names);
     }
 
     #[test]
@@ -336,6 +346,8 @@ mod tests {
         let (_kept, file) = token_file("0123456789abcdef\n");
         let locked = load_config(&format!("data = \"d\"\n{file}"), &[], &open[..2]).expect("locked");
         assert!(locked.token.matches(b"0123456789abcdef"));
+        let configs = [config_from_flags(&open), config_from_flags(&["--insecure"]), Ok(locked)];
+        assert_eq!(configs.map(|it| it.expect("good settings").is_unauthenticated()), [true, false, false]);
     }
 
     /// Makes a token file, and the line of the settings that names it.

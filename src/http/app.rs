@@ -10,6 +10,7 @@ use super::capacity::HttpResourceBudgets;
 use super::metrics::HttpMetrics;
 use crate::access::{Authenticator, ClientLogin};
 use crate::dev::link::DevLink;
+use crate::diagnostics::DiagnosticsSource;
 use crate::listener::{ConnectionTableEntry, DrainSignal};
 use crate::tls::TlsContext;
 
@@ -26,6 +27,7 @@ pub(crate) struct HttpSharedState {
     pub(super) tls: Option<TlsContext>,
     /// Only under `steadfast dev`.
     pub(super) dev: Option<DevLink>,
+    pub(crate) diagnostics: Arc<DiagnosticsSource>,
     /// Passed in, because it is made from the routes, one of which serves it.
     pub(super) openapi: fn() -> Bytes,
 }

@@ -96,6 +96,7 @@ impl HttpSharedState {
             capacity,
             tls,
             dev: None,
+            diagnostics: Arc::default(),
             openapi: openapi::openapi_document,
         }
     }

@@ -13,6 +13,7 @@ use steadfast_cli::api::cluster::{
 };
 use steadfast_cli::api::command::{CommandAnswer, CommandRequest};
 use steadfast_cli::api::dev::DevNodesView;
+use steadfast_cli::api::diagnostics::Diagnostics;
 use steadfast_cli::api::incr::{IncrAnswer, IncrRequest};
 use steadfast_cli::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_cli::api::limits::Limits;
@@ -518,6 +519,9 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Who has logged in.")
         .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(&[ok_json_response::<Identity>("The user.")]),
+    declare_route("GET", "/v1/diagnostics", "diagnostics", call!(control::diagnostics::handle_diagnostics))
+        .summary("This node's facts about its disk, limits, clock, peers and settings.")
+        .responses(&[ok_json_response::<Diagnostics>("The facts.")]),
     declare_route("GET", "/v1/users", "users", View(users::handle_list_users))
         .summary("Users, their tokens, and roles.")
         .responses(USERS)

@@ -57,6 +57,7 @@ mod connections;
 mod data;
 mod dev;
 mod directories;
+mod doctor;
 mod documents;
 mod events;
 mod harness;

@@ -10,6 +10,7 @@ pub mod channel;
 pub mod cluster;
 pub mod command;
 pub mod dev;
+pub mod diagnostics;
 pub mod duration;
 pub mod header;
 pub mod incr;

@@ -41,6 +41,8 @@ mod call;
 pub mod cluster;
 pub mod command;
 pub mod curl;
+#[cfg(feature = "commands")]
+mod diagnostics;
 mod endpoint;
 pub mod error;
 mod failover;

@@ -16,6 +16,7 @@ mod batch;
 mod cache;
 mod change;
 pub mod cluster;
+mod doctor;
 mod error;
 pub mod export;
 mod globals;
@@ -52,6 +53,9 @@ pub enum CliCommand {
     /// List, add, remove, replace and drain nodes
     #[command(subcommand, long_about = node::HELP)]
     Node(node::NodeSubcommand),
+    /// Check the cluster and its machines, or write a bundle for a bug report
+    #[command(long_about = doctor::HELP)]
+    Doctor(doctor::DoctorCliArgs),
     /// Pause and resume replica moves
     #[command(subcommand, long_about = node::PLACEMENT_HELP)]
     Placement(node::PlacementSubcommand),
@@ -145,6 +149,7 @@ impl CliCommand {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,
             Self::Node(command) => command.run(&client, globals.quiet).await,
             Self::Placement(command) => command.run(&client, globals.quiet).await,
+            Self::Doctor(command) => command.run(&client).await,
             Self::Cache(command) => command.run(&client).await,
             Self::Namespace(command) => command.run(&client).await,
             Self::Keys(command) => command.run(&client).await,

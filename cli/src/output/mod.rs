@@ -24,6 +24,7 @@ pub mod backup;
 pub(crate) mod cache;
 mod cluster;
 pub(crate) mod data;
+pub(crate) mod doctor;
 pub mod escape;
 mod json;
 pub(crate) mod membership;
@@ -60,6 +61,7 @@ pub enum CliCommandResult {
     TopKeys(TopKeysReport),
     Status(ClusterReport),
     Topology(ClusterReport),
+    Doctor(doctor::DoctorReport),
     Waited { goal: ClusterWaitGoal, waited: Duration, report: ClusterReport },
     Nodes(NodesView),
     Shards(Vec<ShardSummary>),
@@ -79,6 +81,7 @@ impl CliCommandResult {
             Self::Status(report) if report.verdict != ClusterHealthVerdict::Healthy => Exit::Unhealthy,
             Self::Topology(report) if report.cluster.is_none() => Exit::Unavailable,
             Self::Waited { goal, report, .. } if !report.meets_goal(*goal) => Exit::WaitDeadline,
+            Self::Doctor(report) => report.exit_code(),
             Self::Keys(data) => data.exit_code(),
             Self::OfflineExport(stopped) => stopped.exit_code(),
             Self::Membership(membership) => membership.exit_code(),
@@ -114,6 +117,7 @@ impl CliCommandResult {
             Self::Cache(CacheStatsReport { silent, .. }) | Self::TopKeys(TopKeysReport { silent, .. }) => {
                 cache::unresponsive_nodes_note(silent)
             }
+            Self::Doctor(report) => report.stderr_message(),
             Self::Keys(data) => data.stderr_message(),
             Self::Access(access) => access.stderr_message(),
             Self::OfflineExport(stopped) => stopped.stderr_message(),
@@ -160,6 +164,7 @@ impl CliCommandResult {
                 writeln!(out, "deleted")
             }
             Self::Deleted { .. } => writeln!(out, "was not there"),
+            Self::Doctor(report) => report.write_table(style, out),
             Self::Keys(data) => data.write_table(style, out),
             Self::Access(access) => writeln!(out, "{}", access.to_table(style)),
             Self::Sessions(sessions) => writeln!(out, "{}", sessions.to_table(style)),
@@ -201,6 +206,7 @@ impl CliCommandResult {
             },
             Self::Stored { stored, .. } => stored.etag.clone().into_bytes(),
             Self::Deleted { deleted, .. } => deleted.existed.to_string().into_bytes(),
+            Self::Doctor(report) => report.headline().into_bytes(),
             Self::Keys(data) => data.to_raw(),
             Self::Access(access) => access.to_raw().into_bytes(),
             Self::Sessions(sessions) => sessions.to_raw().into_bytes(),
@@ -251,6 +257,7 @@ impl CliCommandResult {
                 insert_text_or_base64_field(&mut object, "key", key);
                 object
             }
+            Self::Doctor(report) => report.to_json(),
             Self::Keys(data) => data.to_json(),
             Self::Access(access) => access.to_json(),
             Self::Sessions(sessions) => sessions.to_json(),

@@ -25,7 +25,7 @@ use crate::api::cluster::{
 use crate::api::membership::{Kind, Operation, State};
 
 /// How long a node must be unreachable to be reported: a starting node is dialled within two seconds.
-const UNREACHABLE_MS_MIN: u64 = 5_000;
+pub(crate) const UNREACHABLE_MS_MIN: u64 = 5_000;
 /// Warn when a certificate expires within this many days.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// Maximum age of a leader's quorum confirmation: many heartbeats.

@@ -14,6 +14,17 @@ pub(crate) fn format_size(bytes: u64) -> String {
     format!("{digits}{}", UNITS[unit])
 }
 
+/// Returns a duration to about three digits.
+pub(crate) fn format_micros(us: u64) -> String {
+    let (scale, unit) = match us {
+        ..1_000 => return format!("{us} us"),
+        1_000..1_000_000 => (1_000, "ms"),
+        1_000_000.. => (1_000_000, "s"),
+    };
+    let (whole, tenths) = (us / scale, us % scale * 10 / scale);
+    if whole < 100 { format!("{whole}.{tenths} {unit}") } else { format!("{whole} {unit}") }
+}
+
 pub(super) fn format_time_ago(age_ms: Option<u64>) -> String {
     match age_ms {
         None => "never".to_owned(),
@@ -25,7 +36,7 @@ pub(super) fn format_time_ago(age_ms: Option<u64>) -> String {
 }
 
 /// `2026-11-22 00:37:37`.
-pub(super) fn format_utc(unix_ms: u64) -> String {
+pub(crate) fn format_utc(unix_ms: u64) -> String {
     let (days, second) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
     // Years that begin in March have their leap day at the end, and every 400 of them are alike.
     let day = days + 719_468;

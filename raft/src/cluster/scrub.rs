@@ -127,6 +127,11 @@ impl Scrubber {
         }
     }
 
+    /// Returns how often damage of any kind was found.
+    pub(crate) fn damage_found(&self) -> u64 {
+        self.divergences.get() + self.damaged_snapshots.get() + self.damaged_logs.get()
+    }
+
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("scrub");
         for (name, help, counter) in [

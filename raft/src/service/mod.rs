@@ -10,6 +10,7 @@ pub mod blocking;
 pub mod call;
 pub mod cross_shard;
 pub mod cursors;
+pub mod diagnostics;
 pub(crate) mod dispatch;
 pub mod inspect;
 pub(crate) mod kv;

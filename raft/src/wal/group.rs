@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, Vote, WalSequence};
@@ -134,6 +135,10 @@ impl Wal {
     /// Returns the histogram of sync durations, in seconds. Clones share it.
     pub(crate) fn fsync_latency_histogram(&self) -> &Histogram {
         &self.shared.gauges.sync_seconds
+    }
+
+    pub(crate) fn recent_sync_durations(&self) -> Vec<Duration> {
+        self.shared.gauges.lock_recent_syncs().iter().copied().collect()
     }
 
     /// Asks the writer to write and sync what is queued, and stop. Later changes are refused.

@@ -26,6 +26,7 @@
 //! time out. So in the last quarter, leaders pause between entries, such that what is left would last for
 //! [`FILL_TIME`].
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,6 +40,8 @@ use super::WalConfig;
 use super::batch::SegmentId;
 use super::index::WalIndex;
 
+/// Syncs whose durations are kept for diagnostics: the histogram never forgets, so it hides a recent change.
+const RECENT_SYNCS_MAX: usize = 512;
 const FILL_TIME: Duration = Duration::from_secs(8);
 /// So that writes that queue behind a few entries do not time out.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -149,6 +152,7 @@ pub(super) struct WalSharedCounters {
     pub(super) is_low_on_space: AtomicBool,
     paused_until: Mutex<Instant>,
     pub(super) sync_seconds: Histogram,
+    recent_syncs: Mutex<VecDeque<Duration>>,
     reserved_bytes: AtomicU64,
     synced: AtomicU64,
     pub(super) is_refresh_pending: AtomicBool,
@@ -179,10 +183,25 @@ impl WalSharedCounters {
             paused_until: Instant::now().into(),
             // From 0.05 ms, doubling, to 1.6 s.
             sync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
+            recent_syncs: Mutex::default(),
             reserved_bytes: 0.into(),
             synced: 0.into(),
             is_refresh_pending: false.into(),
         }
+    }
+
+    pub(super) fn record_sync(&self, took: Duration) {
+        self.sync_seconds.observe(took.as_secs_f64());
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        let mut recent = self.lock_recent_syncs();
+        if recent.len() == RECENT_SYNCS_MAX {
+            recent.pop_front();
+        }
+        recent.push_back(took);
+    }
+
+    pub(super) fn lock_recent_syncs(&self) -> MutexGuard<'_, VecDeque<Duration>> {
+        self.recent_syncs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn last_synced(&self) -> WalSequence {

@@ -108,8 +108,7 @@ impl WalSegmentAppender {
             let synced = self.live.file.file.sync_data();
             synced.map_err(|error| io::Error::other(format!("a sync failed: {error}")))?;
         }
-        self.gauges.sync_seconds.observe(began.elapsed().as_secs_f64());
-        self.gauges.syncs.fetch_add(1, Ordering::Relaxed);
+        self.gauges.record_sync(began.elapsed());
         self.synced = self.sequence;
         self.gauges.set_last_synced(self.synced);
         // Every batch is synced now, so its `first` is valid (invariant 4).

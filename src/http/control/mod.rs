@@ -27,6 +27,7 @@ pub(super) mod activity;
 pub(super) mod backup;
 pub(super) mod cache;
 pub(super) mod dev;
+pub(super) mod diagnostics;
 pub(super) mod init;
 pub(super) mod libraries;
 pub(super) mod membership;

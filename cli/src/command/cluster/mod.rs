@@ -12,11 +12,11 @@ use super::error::CliError;
 use super::stderr::print_stderr;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
 use crate::api::membership::State;
-use crate::client::Client;
 use crate::client::membership::Change;
+use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
-use crate::output::report::ClusterHealthVerdict;
+use crate::output::report::{ClusterHealthVerdict, ClusterReport};
 
 pub mod survey;
 mod wait;
@@ -107,7 +107,7 @@ impl ClusterSubcommand {
                 }
                 Ok(CliCommandResult::Bootstrapped { answer, count })
             }
-            Self::Status => show_cluster_status(client).await,
+            Self::Status => Ok(CliCommandResult::Status(survey_settled_cluster(client).await?)),
             Self::Topology => Ok(CliCommandResult::Topology(survey_cluster(client).await?)),
             Self::History { operation, wait } => show_membership_history(client, operation, wait, quiet).await,
             Self::Eviction { policy } => get_or_set_eviction(client, policy, quiet).await,
@@ -270,7 +270,8 @@ cluster is healthy; warnings do not change that.";
 const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-async fn show_cluster_status(client: &Client) -> Result<CliCommandResult, CliError> {
+/// Surveys the cluster, again if a leader is missing, and adds the running operations.
+pub(super) async fn survey_settled_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
     let started = Instant::now();
     let mut report = survey_cluster(client).await?;
     while report.verdict == ClusterHealthVerdict::Unavailable && started.elapsed() < LEADERLESS_GRACE {
@@ -282,7 +283,7 @@ async fn show_cluster_status(client: &Client) -> Result<CliCommandResult, CliErr
         let operations = client.operations_at(endpoint).await.unwrap_or_default();
         report.add_operation_notices(&operations);
     }
-    Ok(CliCommandResult::Status(report))
+    Ok(report)
 }
 
 const TOPOLOGY_HELP: &str = "\

@@ -186,12 +186,12 @@ impl PeersWarnedForHighLatency {
 }
 
 /// Whether a round trip takes most of the reply timeout, which must also cover a disk sync.
-fn timers_too_short_for(timers: RaftTimers, round_trip: Duration) -> bool {
+pub(crate) fn timers_too_short_for(timers: RaftTimers, round_trip: Duration) -> bool {
     3 * timers.reply_timeout() < 5 * round_trip
 }
 
 /// Returns settings that are long enough, in milliseconds: the heartbeat, and the bounds of elections.
-fn suggested_timers_ms(round_trip: Duration) -> [u128; 3] {
+pub(crate) fn suggested_timers_ms(round_trip: Duration) -> [u128; 3] {
     let ms = round_trip.as_millis() + 1;
     [ms, 5 * ms, 8 * ms]
 }

@@ -1,0 +1,164 @@
+//! Gathers a node's facts for `steadfast doctor`, which judges them. None needs a quorum.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use procfs::process::{MountInfo, Process};
+use procfs::{Current, Meminfo};
+use rustix::process::{Resource, getrlimit};
+use steadfast_cli::api::diagnostics::{
+    Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, MountFacts, PeerRoundTrip, SyncLatency, TimerSettings,
+};
+use steadfast_raft::service::Node;
+use steadfast_raft::service::diagnostics::MeasuredRoundTrip;
+use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_state::entry::eviction::EvictionPolicy;
+
+use crate::config::ValidatedConfig;
+use crate::memory;
+
+/// The mount options that are reported. Others may name users, hosts and paths.
+const DURABILITY_OPTIONS: [&str; 9] =
+    ["ro", "sync", "data", "barrier", "nobarrier", "volatile", "fsync", "fsync_mode", "nostrictsync"];
+
+/// What diagnostics need of the settings.
+#[derive(Debug, Default)]
+pub(crate) struct DiagnosticsSource {
+    log_directory: PathBuf,
+    settings: BTreeMap<String, String>,
+    is_unauthenticated: bool,
+    memory_limit_bytes: Option<u64>,
+    files_wanted: u64,
+}
+
+impl DiagnosticsSource {
+    pub(crate) fn new(config: &ValidatedConfig, files_wanted: u64) -> Self {
+        Self {
+            log_directory: config.data.join("log"),
+            settings: config.effective_settings(),
+            is_unauthenticated: config.is_unauthenticated(),
+            memory_limit_bytes: config.memory_limit_bytes,
+            files_wanted,
+        }
+    }
+
+    pub(crate) async fn gather(&self, node: &Node) -> Diagnostics {
+        let directory = self.log_directory.clone();
+        let from_disk = tokio::task::spawn_blocking(move || (find_mount(&directory), free_inodes(&directory)));
+        // It is cancelled only if the runtime shuts down.
+        let (mount, free_inodes) = from_disk.await.unwrap_or_default();
+        let (measured, process) = (node.measurements(), Process::myself().ok());
+        let swapped_kib = process.as_ref().and_then(|it| it.status().ok()?.vmswap);
+        Diagnostics {
+            now_ms: SystemClock.wall_ms(),
+            unoptimised: cfg!(debug_assertions),
+            holds_upgrade: measured.holds_upgrade,
+            unauthenticated: self.is_unauthenticated,
+            last_backup_ms: measured.last_backup_at.map(|at| at.0),
+            machine: describe_machine(),
+            syncs: summarize_syncs(&measured.syncs),
+            mount,
+            disk: DiskFacts {
+                free_bytes: measured.disk_free_bytes,
+                total_bytes: measured.disk_total_bytes,
+                free_inodes,
+                full: measured.is_disk_full,
+                damage_found: measured.damage_found,
+            },
+            files: FileFacts {
+                open: process.and_then(|it| it.fd_count().ok()).map(|count| count as u64),
+                limit: getrlimit(Resource::Nofile).current,
+                wanted: self.files_wanted,
+            },
+            memory: MemoryFacts {
+                resident_bytes: memory::resident_bytes(),
+                swapped_bytes: swapped_kib.unwrap_or_default() << 10,
+                limit_bytes: self.memory_limit_bytes,
+                data_bytes: measured.data_bytes,
+                data_bytes_max: node.memory_bytes_max(),
+                evicts: node.eviction_policy() != EvictionPolicy::NoEviction,
+                overcommit: self.memory_limit_bytes.and_then(|limit| memory::explain_overcommit(limit, node.tuning())),
+            },
+            round_trips: measured.round_trips.iter().map(round_trip_to_wire).collect(),
+            settings: self.settings.clone(),
+        }
+    }
+}
+
+fn describe_machine() -> MachineFacts {
+    let kernel_value =
+        |name| Some(fs::read_to_string(Path::new("/proc/sys/kernel").join(name)).ok()?.trim().to_owned());
+    MachineFacts {
+        boot_id: kernel_value("random/boot_id"),
+        kernel: kernel_value("osrelease"),
+        architecture: std::env::consts::ARCH.to_owned(),
+        memory_bytes: Meminfo::current().ok().map(|it| it.mem_total),
+    }
+}
+
+/// Finds the mount by its id, because paths mislead where there are links, bind mounts or mounts on top of others.
+fn find_mount(directory: &Path) -> Option<MountFacts> {
+    let opened = File::open(directory).ok()?;
+    let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
+    let id: i32 = about.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
+    Process::myself().ok()?.mountinfo().ok()?.iter().find(|mount| mount.mnt_id == id).map(mount_to_wire)
+}
+
+fn mount_to_wire(mount: &MountInfo) -> MountFacts {
+    let option = |name: &&str| {
+        let value = mount.mount_options.get(*name).or(mount.super_options.get(*name))?;
+        Some(value.as_ref().map_or_else(|| (*name).to_owned(), |value| format!("{name}={value}")))
+    };
+    MountFacts {
+        path: mount.mount_point.display().to_string(),
+        file_system: mount.fs_type.clone(),
+        options: DURABILITY_OPTIONS.iter().filter_map(option).collect(),
+    }
+}
+
+fn free_inodes(directory: &Path) -> Option<u64> {
+    rustix::fs::statvfs(directory).ok().filter(|it| 0 < it.f_files).map(|it| it.f_favail)
+}
+
+fn summarize_syncs(sorted: &[Duration]) -> Option<SyncLatency> {
+    let last = sorted.len().checked_sub(1)?;
+    let percentile_us = |percent: usize| saturate(sorted[last * percent / 100].as_micros());
+    Some(SyncLatency { count: sorted.len() as u64, p50_us: percentile_us(50), p99_us: percentile_us(99) })
+}
+
+fn round_trip_to_wire(measured: &MeasuredRoundTrip) -> PeerRoundTrip {
+    let timers_wanted = measured.timers_wanted_ms.map(|timers| {
+        let [heartbeat_ms, election_ms_min, election_ms_max] = timers.map(saturate);
+        TimerSettings { heartbeat_ms, election_ms_min, election_ms_max }
+    });
+    PeerRoundTrip { node: measured.peer.0, round_trip_us: saturate(measured.duration.as_micros()), timers_wanted }
+}
+
+fn saturate(number: u128) -> u64 {
+    u64::try_from(number).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_of_a_directory_is_found_with_only_the_options_about_durability() {
+        assert_eq!(find_mount(Path::new("/proc/self")).map(|it| it.file_system).as_deref(), Some("proc"));
+        let line = "40 2 0:50 / /data rw,relatime - cifs //nas/a rw,username=ada,nostrictsync,barrier=0";
+        assert_eq!(mount_to_wire(&MountInfo::from_line(line).unwrap()).options, ["barrier=0", "nostrictsync"]);
+    }
+
+    #[test]
+    fn one_slow_sync_in_a_hundred_is_not_the_99th_percentile() {
+        let mut syncs = vec![Duration::from_millis(1); 99];
+        syncs.push(Duration::from_secs(1));
+        assert_eq!(summarize_syncs(&syncs), Some(SyncLatency { count: 100, p50_us: 1_000, p99_us: 1_000 }));
+        syncs.push(Duration::from_secs(1));
+        assert_eq!(summarize_syncs(&syncs).map(|it| it.p99_us), Some(1_000_000));
+        assert_eq!(summarize_syncs(&[]), None);
+    }
+}
