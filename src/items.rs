@@ -6,6 +6,20 @@ use steadfast_codec::types::LogTime;
 use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
 use steadfast_state::machine::StoredKeyValue;
 
+/// Bytes of a request besides its key and an item, such as a field with its value.
+const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
+
+/// Returns how many words make one item: a field has its value, and a member its score.
+pub(crate) fn words_per_item(kind: ValueType) -> usize {
+    if matches!(kind, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 }
+}
+
+/// Returns what the request that imports an item takes besides it.
+pub(crate) fn request_bytes_besides_item(key: &[u8]) -> usize {
+    // The key is also in a condition, and in the commands that delete it and set its TTL.
+    4 * key.len() + REQUEST_OVERHEAD_BYTES
+}
+
 /// Makes the lines of one collection: a first one, then continuation lines.
 #[derive(Debug)]
 pub(crate) struct CollectionExportEncoder {

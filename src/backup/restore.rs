@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest};
+use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, RestoreNeeds};
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::client::{Client, ClientError};
 use steadfast_cli::command::stderr::progress_bar;
@@ -16,11 +16,12 @@ use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
-use steadfast_codec::Encode;
-use steadfast_codec::types::{Database, Revision};
+use steadfast_codec::types::{Database, LogTime, Revision};
+use steadfast_codec::{Encode, limits};
 use steadfast_raft::backup::BackupFileError;
+use steadfast_raft::node::api::CollectionItemPage;
 use steadfast_raft::service::restore::ClusterSettings;
-use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -58,6 +59,9 @@ pub(crate) struct RestoreFlags {
     check: bool,
 }
 
+/// The revisions, databases and names of the keys that sessions own.
+type EphemeralKeys = BTreeSet<(Revision, Database, Bytes)>;
+
 /// The body of one import.
 #[derive(Debug, Default)]
 struct LineBatch {
@@ -78,7 +82,11 @@ impl RestoreFlags {
                 "save it to one first",
             ));
         }
-        let checked = BackupReader::new(self.check).read_file(&self.file, |_| Ok(()));
+        let (mut ephemeral, mut needs) = (EphemeralKeys::new(), RestoreNeeds::default());
+        let checked = BackupReader::new(true).read_file(&self.file, |state| {
+            restored_keys(state, &mut ephemeral).for_each(|stored| raise_needs(&mut needs, stored));
+            Ok(())
+        });
         let checked = checked.map_err(|error| unreadable(&self.file, &error))?;
         let backup = checked.describe(Some(&self.file));
         if self.check {
@@ -86,7 +94,7 @@ impl RestoreFlags {
         }
         let (client, id) = (globals.build_client()?, checked.summary.checksum);
         let Revision(revision) = checked.summary.shards.iter().map(|shard| shard.revision).max().unwrap_or_default();
-        client.begin_restore(&BeginRestoreRequest { backup: id, bytes: backup.memory_bytes, revision }).await?;
+        client.begin_restore(&BeginRestoreRequest { backup: id, bytes: backup.memory_bytes, revision, needs }).await?;
         let bar = progress_bar(PROGRESS_TEMPLATE, globals.quiet);
         bar.set_length(backup.keys);
         let imported = import_keys(&client, (self.file, &checked), |stored| bar.inc(stored)).await;
@@ -111,7 +119,7 @@ async fn import_keys(
 ) -> Result<u64, CliError> {
     let (sender, mut batches) = mpsc::channel(CONCURRENT_REQUESTS);
     let reading = tokio::task::spawn_blocking(move || {
-        let mut ephemeral = BTreeSet::new();
+        let mut ephemeral = EphemeralKeys::new();
         BackupReader::new(true).read_file(&file, |state| send_lines(state, &mut ephemeral, &sender))
     });
     let (mut in_flight, mut stored) = (FuturesUnordered::new(), 0);
@@ -157,22 +165,45 @@ async fn repeat_through_failovers<T, F: Future<Output = Result<T, ClientError>>>
     }
 }
 
-/// `ephemeral`: the revisions, databases and names of the keys that sessions own, which this adds to.
-fn send_lines(
-    state: &ShardStateMachine,
-    ephemeral: &mut BTreeSet<(Revision, Database, Bytes)>,
-    batches: &mpsc::Sender<LineBatch>,
-) -> io::Result<()> {
+/// Returns a shard's keys without the `ephemeral` ones, to which it adds those of its sessions.
+fn restored_keys<'a>(
+    state: &'a ShardStateMachine,
+    ephemeral: &'a mut EphemeralKeys,
+) -> impl Iterator<Item = &'a StoredKeyValue> {
     let owned = state.sessions().ephemeral_keys();
     ephemeral.extend(owned.map(|it| (it.revision, it.key.db(), Bytes::copy_from_slice(it.key.as_bytes()))));
+    let keys = Database::all().flat_map(|db| state.scan(db, b"", b"")).filter_map(|(_, stored)| stored);
+    keys.filter(move |stored| {
+        ephemeral.is_empty()
+            || !ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key())))
+    })
+}
+
+/// Raises them so that an import admits this key.
+fn raise_needs(needs: &mut RestoreNeeds, stored: &StoredKeyValue) {
+    let RestoreNeeds { key_bytes_max, value_bytes_max, request_bytes_max } = needs;
+    *key_bytes_max = stored.key().len().max(*key_bytes_max);
+    *value_bytes_max = stored.as_string().map_or(0, |plain| plain.value_bytes().len()).max(*value_bytes_max);
+    let Some(collection) = stored.as_collection() else { return };
+    let entries = (0..).zip(collection.entries().range(0..collection.len()));
+    // Every node admits the smaller ones, so they are not copied out.
+    for (index, _) in entries.filter(|(_, entry)| limits::VALUE_BYTES_MAX < entry.len()) {
+        let page = CollectionItemPage::from_collection(collection, index, LogTime(0));
+        let words = page.elements.iter().take(items::words_per_item(collection.kind())).map(Bytes::len);
+        *value_bytes_max = words.clone().fold(*value_bytes_max, usize::max);
+        let request_bytes = words.sum::<usize>() + items::request_bytes_besides_item(stored.key());
+        *request_bytes_max = request_bytes.max(*request_bytes_max);
+    }
+}
+
+fn send_lines(
+    state: &ShardStateMachine,
+    ephemeral: &mut EphemeralKeys,
+    batches: &mpsc::Sender<LineBatch>,
+) -> io::Result<()> {
     let send = |batch: LineBatch| batches.blocking_send(batch).map_err(|_closed| io::ErrorKind::BrokenPipe);
     let mut batch = LineBatch::default();
-    for stored in Database::all().flat_map(|db| state.scan(db, b"", b"")).filter_map(|(_, stored)| stored) {
-        if !ephemeral.is_empty()
-            && ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key())))
-        {
-            continue;
-        }
+    for stored in restored_keys(state, ephemeral) {
         for line in items::key_lines(stored, state.now()) {
             if REQUEST_LINES_MAX <= batch.line_count || REQUEST_BYTES_MAX <= batch.lines.len() {
                 batch.is_part |= line.more;

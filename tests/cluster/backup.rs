@@ -102,6 +102,15 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
 
     let small = start_cluster_of_one(&mut cluster, "memory_max = \"2mb\"");
     expect(&cluster, small, "steadfast restore all", (9, "whose memory_max is 2 MiB"));
+    let strict = start_cluster_of_one(&mut cluster, "value_bytes_max = \"1MiB\"\nkey_bytes_max = \"1KiB\"");
+    expect(&cluster, strict, "steadfast restore all", (9, "set value_bytes_max to at least 2930KiB and restart"));
+    let large_item = r#"steadfast do DEL long
+        steadfast do EVAL "return redis.call('HSET', KEYS[1], 'f', string.rep('x', 1500000))" 1 $(printf %02000d 0)
+        steadfast backup -f item"#;
+    expect(&cluster, 1, large_item, (0, ""));
+    let both = "set key_bytes_max to at least 2KiB, value_bytes_max to at least 1465KiB";
+    expect(&cluster, strict, "steadfast restore item", (9, both));
+    expect(&cluster, strict, "steadfast get shop/1", (3, ""));
     let new = start_cluster_of_one(&mut cluster, "");
     expect(&cluster, new, "head -c -1 all > cut; steadfast restore cut", (2, "truncated"));
     expect(&cluster, new, "steadfast restore --check all", (0, "keys: 8, shards: 2, users: 1, namespaces: 1"));

@@ -30,6 +30,21 @@ pub struct BeginRestoreRequest {
     pub bytes: u64,
     /// The highest revision of its shards.
     pub revision: u64,
+    /// The lowest settings that admit all its keys.
+    #[serde(default)]
+    pub needs: RestoreNeeds,
+}
+
+/// The lowest values of three settings that admit all keys of a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreNeeds {
+    /// Its longest key.
+    pub key_bytes_max: usize,
+    /// Its longest string or item. It may be 0 if every node admits them.
+    pub value_bytes_max: usize,
+    /// The largest request that one item takes. It may be 0 if every node admits them.
+    pub request_bytes_max: usize,
 }
 
 /// The rest of a backup.

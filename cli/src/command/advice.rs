@@ -25,7 +25,6 @@ const CLI_HINTS: &[(&str, &str)] = &[
     ("no-such-route", "steadfast version: is the node older than this client?"),
     ("no-such-shard", "steadfast shard list"),
     ("plan-outdated", "repeat the command to see the new plan"),
-    ("restore-refused", "restore into an empty cluster that is large enough: see `steadfast cluster init --help`"),
     ("snapshot-waiting", "retry, perhaps with a longer --timeout; retrying is safe"),
     ("tls-required", "--ca FILE, or STEADFAST_CA, and --endpoint https://HOST:PORT"),
     ("too-many-items", "send 1 to 1000 keys or operations at a time"),

@@ -6,11 +6,12 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, StoredBackup};
+use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, RestoreNeeds, StoredBackup};
 use steadfast_cli::api::key::from_key64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, limits};
+use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::backup::BackupStream;
 use steadfast_raft::service::restore::{ClusterSettings, RestoreError};
 
@@ -58,12 +59,36 @@ pub(in crate::http) async fn begin_restore(
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (BeginRestoreRequest { backup, bytes, revision }, deadline) =
+    let (BeginRestoreRequest { backup, bytes, revision, needs }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
     if REVISION_MAX < revision {
         return Err(ErrorCode::BadParameter.with_hint(format!("no cluster has reached revision {revision}"), EXAMPLE));
     }
+    check_settings(needs, app.node.tuning())?;
     no_content(app, app.node.begin_restore(backup, (bytes, Revision(revision)), deadline).await)
+}
+
+/// Names all settings that are too low, since raising one takes a restart.
+fn check_settings(needs: RestoreNeeds, tuning: &NodeTuning) -> Result<(), Box<Problem>> {
+    let limits = tuning.request_limits;
+    let settings = [
+        ("a key of", "key_bytes_max", needs.key_bytes_max, tuning.key_bytes_max),
+        ("a value or item of", "value_bytes_max", needs.value_bytes_max, limits.value_bytes_max),
+        ("an item that takes a request of", "request_bytes_max", needs.request_bytes_max, limits.request_bytes_max),
+    ];
+    let (found, raised): (Vec<_>, Vec<_>) = settings
+        .into_iter()
+        .filter(|(_, _, bytes, bytes_max)| bytes_max < bytes)
+        .map(|(what, setting, bytes, bytes_max)| {
+            let found = format!("{what} {bytes} bytes, and {setting} is {bytes_max}");
+            (found, format!("{setting} to at least {}KiB", bytes.div_ceil(1 << 10)))
+        })
+        .unzip();
+    if found.is_empty() {
+        return Ok(());
+    }
+    let hint = format!("on every node, set {} and restart it; then repeat the restore", raised.join(", "));
+    Err(ErrorCode::RestoreRefused.with_hint(format!("the backup has {}", found.join("; ")), hint))
 }
 
 pub(in crate::http) async fn finish_restore(

@@ -446,7 +446,7 @@ error_codes! {
     /// the cluster is not empty, or too small for the backup
     RestoreRefused = "restore-refused", 409, "The backup cannot be restored here",
         advice: "restore into an empty cluster that is large enough",
-        hint: "restore into an empty cluster that is large enough";
+        hint: "restore into an empty cluster that is large enough: see `steadfast cluster init --help`";
     /// the cluster has too many sessions and waiters, or the session too many locks or keys
     SessionsFull = "sessions-full", 507, "Sessions are at a limit",
         advice: "close sessions, release locks or delete ephemeral keys",

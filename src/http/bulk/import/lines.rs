@@ -25,6 +25,7 @@ use crate::http::body;
 use crate::http::head::BUFFER_BYTES_MAX;
 use crate::http::kv::ops;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::items::{request_bytes_besides_item, words_per_item};
 
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -282,8 +283,6 @@ pub(super) fn bad_line_error(detail: String) -> Box<Problem> {
 /// Limits on one command, in arguments and bytes.
 const COMMAND_ARGS_MAX: usize = 4_096;
 const COMMAND_BYTES_MAX: usize = 512 << 10;
-/// Bytes of a request besides its key and an item, such as a field with its value.
-const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ImportItems {
@@ -319,8 +318,7 @@ impl ImportItems {
 
     fn check_size(&self, key: &Key, limits: RequestLimits) -> Result<(), String> {
         self.args.iter().try_for_each(|word| check_word(word, limits))?;
-        // The key is also in a condition, and in the commands that delete it and set its TTL.
-        let bytes_max = limits.request_bytes_max - 4 * key.as_bytes().len() - REQUEST_OVERHEAD_BYTES;
+        let bytes_max = limits.request_bytes_max - request_bytes_besides_item(key.as_bytes());
         if (0..self.len()).any(|index| bytes_max < self.item_bytes(index)) {
             return Err(format!("an item has more than the {bytes_max} bytes that request_bytes_max leaves it"));
         }
@@ -328,7 +326,7 @@ impl ImportItems {
     }
 
     fn args_per_item(&self) -> usize {
-        if matches!(self.kind, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 }
+        words_per_item(self.kind)
     }
 
     fn len(&self) -> usize {
