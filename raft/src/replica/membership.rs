@@ -178,7 +178,9 @@ impl Shard {
             let Some(follower) = follower else {
                 return Some(MembershipStepResult::Unresponsive(*replica));
             };
-            if !follower.is_caught_up() {
+            // A few entries may be all of a short log, and stand for a large snapshot: so it needs the one that added it.
+            let is_member = seen.stored.log_id().as_ref().map(|added| added.index) <= follower.matched_index;
+            if !is_member || !follower.is_caught_up() {
                 let why = format!("{replica} lacks {} entries", follower.lag_entries);
                 return Some(MembershipStepResult::Blocked(why));
             }

@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, SlotMapEpoch};
+use steadfast_codec::types::{LeaderTerm, LogTime, MembershipOperationId, NodeId, SlotMapEpoch};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalMembershipReconciler;
-use crate::cluster::placement::policy;
+use crate::cluster::placement::policy::{self, NodeHealthAndShardSizes};
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
@@ -31,6 +31,11 @@ use crate::transport::frame::PeerRequestKind;
 
 /// How often the map is checked while there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an operation whose changes are made waits for nodes to be ready. One may be unready for another reason.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For each such operation, the meta shard's applied index and the time when its changes were made.
+type SettledOperations = BTreeMap<MembershipOperationId, (u64, Instant)>;
 
 /// Runs the controller whenever the local replica leads the meta shard.
 pub(super) async fn run_membership_controller(membership: Arc<LocalMembershipReconciler>, meta: Shard) {
@@ -135,10 +140,11 @@ impl MetaLeaderMembershipDriver<'_> {
     }
 
     async fn run_decision_loop(&self) {
+        let mut settled = SettledOperations::new();
         while self.is_still_leader() {
             let table = self.membership.ctx.routing_table();
             let map = table.cluster_map();
-            match self.next_decision(map) {
+            match self.next_decision(map, &mut settled) {
                 Some(decision) => {
                     tracing::info!(?decision, "decided");
                     if !self.propose_decision(map.version(), decision).await {
@@ -168,7 +174,7 @@ impl MetaLeaderMembershipDriver<'_> {
         }
     }
 
-    fn next_decision(&self, map: &ClusterMap) -> Option<MembershipOperationStep> {
+    fn next_decision(&self, map: &ClusterMap, settled: &mut SettledOperations) -> Option<MembershipOperationStep> {
         let cluster_state = self.membership.monitor.placement_observations();
         let next = policy::next_placement_step(map, &cluster_state);
         for stuck in &next.blocked {
@@ -182,11 +188,12 @@ impl MetaLeaderMembershipDriver<'_> {
                     && next.blocked.is_empty()
                     && map.pending_changes().is_empty()
                     && !map.is_paused();
-                self.find_finished_operation(map, |node| {
+                let is_settled = |node| {
                     rests
                         && cluster_state.reachable.contains(&node)
                         && policy::why_node_lacks_replicas(map, &cluster_state, node).is_none()
-                })
+                };
+                self.find_finished_operation(map, is_settled, &cluster_state, settled)
             })
             .or(next.decision)
     }
@@ -221,13 +228,32 @@ impl MetaLeaderMembershipDriver<'_> {
         &self,
         map: &ClusterMap,
         is_settled: impl Fn(NodeId) -> bool,
+        cluster_state: &NodeHealthAndShardSizes,
+        settled: &mut SettledOperations,
     ) -> Option<MembershipOperationStep> {
+        let before = std::mem::take(settled);
         let running = map.operations().iter().filter(|(_, it)| it.ended.is_none());
         running.into_iter().find_map(|(operation, record)| {
             let leads = |node| self.may_node_still_lead_shards(node, record.started_at);
             let failed = operation_outcome(map, record, &is_settled, leads)?;
+            let grows = matches!(record.request, MembershipRequest::Add { .. } | MembershipRequest::SetReplicas { .. });
+            if grows && failed.is_none() {
+                let applied = self.meta.read_applied_state().position.map_or(0, |position| position.index);
+                let (index, since) = before.get(operation).copied().unwrap_or((applied, Instant::now()));
+                settled.insert(*operation, (index, since));
+                if since.elapsed() < READY_TIMEOUT && !self.are_nodes_ready(cluster_state, index) {
+                    self.membership.ctx.transport().trigger_status_exchange();
+                    return None;
+                }
+            }
             Some(MembershipOperationStep::End { operation: *operation, failed })
         })
+    }
+
+    /// A new replica gets its vote once it has the entries, which it may not have applied yet.
+    fn are_nodes_ready(&self, cluster_state: &NodeHealthAndShardSizes, meta_index: u64) -> bool {
+        let mut sound = cluster_state.reachable.difference(&cluster_state.degraded);
+        sound.all(|node| self.membership.monitor.is_ready_as_of(*node, meta_index))
     }
 
     /// Whether a node may still lead anything, by its reports after `since`. A silent one does not.

@@ -119,6 +119,18 @@ impl StatusMonitor {
         }
     }
 
+    /// Whether a node is ready by a map that has the entry at `meta_index`. With an earlier one, it may not count its
+    /// new replicas yet.
+    pub(crate) fn is_ready_as_of(&self, node: NodeId, meta_index: u64) -> bool {
+        if node == self.ctx.node_id() {
+            return self.why_not_ready().is_none();
+        }
+        self.peer_reports.lock().get(&node).is_some_and(|report| {
+            report.replicas.iter().any(|it| it.group.shard == ShardId::META && Some(meta_index) <= it.applied)
+                && report.health.as_ref().is_none_or(|health| health.unready.is_none())
+        })
+    }
+
     /// Returns the nodes of the map, by id, each with the Redis address that it last reported.
     pub(crate) fn redis_nodes(&self) -> Vec<RedisNode> {
         let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());

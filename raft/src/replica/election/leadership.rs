@@ -156,6 +156,8 @@ pub(crate) fn voter_sets_from_metrics(metrics: &RaftMetrics<OpenraftTypeConfig>)
 pub(crate) struct FollowerProgress {
     pub replica: ReplicaId,
     pub is_voter: bool,
+    /// The index of its last entry, by its last reply.
+    pub matched_index: Option<u64>,
     /// How many entries it lags, by its last reply.
     pub lag_entries: u64,
     /// Age of the newest leader message that it acknowledged. `None`: none yet.
@@ -259,6 +261,7 @@ impl Shard {
         let follower = |(&id, matched): (&u64, &Option<RaftLogId>)| FollowerProgress {
             replica: ReplicaId(id),
             is_voter: voters.contains(&id),
+            matched_index: matched.as_ref().map(|matched| matched.index),
             lag_entries: end(metrics.last_log_index).saturating_sub(end(matched.as_ref().map(|matched| matched.index))),
             last_ack_age: answered(&id),
         };
