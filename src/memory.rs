@@ -114,8 +114,16 @@ impl ClientMemoryPools {
 
     /// Returns the bytes that large requests and replies hold now.
     pub(crate) fn requests_held_bytes(&self) -> u64 {
-        let pools = [&self.http, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked];
-        pools.iter().map(|pool| pool.held_bytes() as u64).sum()
+        self.request_pools().iter().map(|pool| pool.held_bytes() as u64).sum()
+    }
+
+    /// Returns the most that they can hold.
+    pub(crate) fn requests_bytes_max(&self) -> u64 {
+        self.request_pools().iter().map(|pool| pool.bytes as u64).sum()
+    }
+
+    fn request_pools(&self) -> [&RequestMemorySemaphore; 5] {
+        [&self.http, &self.redis, &self.redis_replies, &self.redis_backlog, &self.redis_parked]
     }
 }
 

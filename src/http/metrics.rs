@@ -56,6 +56,8 @@ pub(super) struct MemoryAndCertExpiryGauges {
     pub(super) memory_limit_bytes: Option<u64>,
     /// The bytes of each part of its memory that is counted.
     pub(super) memory_parts: Vec<(&'static str, u64)>,
+    /// The limits of those that have one.
+    pub(super) memory_parts_max: Vec<(&'static str, u64)>,
 }
 
 #[derive(Debug)]
@@ -157,6 +159,11 @@ fn register_procfs_metrics(registry: &mut Registry, holdings: &MemoryAndCertExpi
     }
     let help = "Resident memory by part: data, sessions, idempotency, log, events, requests, and other (connections, snapshots, allocator)";
     registry.register("steadfast_memory_bytes", help, parts);
+    let limits = Family::<[(&str, &str); 1], Gauge>::default();
+    for (part, bytes) in &holdings.memory_parts_max {
+        limits.get_or_create(&[("part", part)]).set(bytes.cast_signed());
+    }
+    registry.register("steadfast_memory_budget_bytes", "The limit of each of those parts that has one", limits);
     let mut gauge = |name: &str, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
     };

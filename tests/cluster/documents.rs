@@ -382,10 +382,28 @@ fn the_reference_lists_every_metric() {
         metric_rows(&exposed).partition(|[name, ..]| name.starts_with("`steadfast_namespace_"));
     assert_doc_table_matches("metrics.md", "Node metrics", node);
     assert_doc_table_matches("metrics.md", "Namespaces", namespaces);
-    // The alerts and the advice use only metrics that exist.
-    let monitoring = include_str!("../../docs/monitoring.md");
-    let words = monitoring.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
-    for name in words.filter(|word| word.starts_with("steadfast_")) {
-        assert!(exposed.contains(name), "docs/monitoring.md has {name}, and no node");
+    assert_named_series_exist(&exposed);
+}
+
+/// The dashboard, the alerts and the advice use only series that a node exposes.
+fn assert_named_series_exist(exposed: &str) {
+    let dashboard = include_str!("../../deploy/grafana.json");
+    serde_json::from_str::<serde_json::Value>(dashboard).expect("the dashboard is JSON");
+    let series: Vec<_> = exposed.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
+    let mut missing = Vec::new();
+    for (path, text) in [
+        ("deploy/grafana.json", dashboard),
+        ("deploy/alerts.yaml", include_str!("../../deploy/alerts.yaml")),
+        ("docs/monitoring.md", include_str!("../../docs/monitoring.md")),
+    ] {
+        let words = text.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
+        for name in words.filter(|word| word.starts_with("steadfast_") || word.starts_with("process_")) {
+            // The manual names a histogram as a whole.
+            let is_histogram = path.starts_with("docs/") && series.contains(&format!("{name}_bucket").as_str());
+            if !series.contains(&name) && !is_histogram {
+                missing.push((path, name));
+            }
+        }
     }
+    assert_eq!(missing, [], "no node has these");
 }

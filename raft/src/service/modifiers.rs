@@ -93,16 +93,20 @@ impl Node {
 
     fn idempotency_for(&self, key: &IdempotencyKey, fingerprint: u64) -> Idempotency {
         let tuning = self.tuning();
-        let node_bytes_max = tuning.memory_bytes_max.map(|bytes| bytes / limits::IDEMPOTENCY_MEMORY_DIVISOR);
-        // Shard 0 has no keys.
-        let shards = self.inner.ctx.with_cluster_map(|map| map.shards().len().max(2) - 1);
         Idempotency {
             id: key.id_for(&self.user_name()),
             sequence: key.sequence,
             fingerprint,
             ttl: TtlMs(u64::try_from(tuning.idempotency_ttl.as_millis()).expect("the setting is bounded")),
-            table_bytes_max: node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64,
+            table_bytes_max: self.idempotency_bytes_per_shard(),
         }
+    }
+
+    pub(super) fn idempotency_bytes_per_shard(&self) -> u64 {
+        let node_bytes_max = self.memory_bytes_max().map(|bytes| bytes / limits::IDEMPOTENCY_MEMORY_DIVISOR);
+        // Shard 0 has no keys.
+        let shards = self.inner.ctx.with_cluster_map(|map| map.shards().len().max(2) - 1);
+        node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64
     }
 
     /// A request's shard knows only the keys that were used on it. The replicas here tell of most others.

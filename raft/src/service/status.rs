@@ -226,12 +226,27 @@ impl Node {
         ]
     }
 
+    /// Returns the limit of each of those parts that has one.
+    pub fn memory_max_by_part(&self) -> Vec<(&'static str, u64)> {
+        let data_shards = self.local_data_shards().len() as u64;
+        let history_bytes_max = self.inner.ctx.routing_table().watch_history_bytes_per_shard() as u64;
+        let others = [
+            ("sessions", steadfast_codec::limits::SESSION_TABLE_BYTES_MAX),
+            ("idempotency", data_shards * self.idempotency_bytes_per_shard()),
+            ("log", self.tuning().log_memory_bytes_max),
+            ("events", data_shards * history_bytes_max),
+        ];
+        self.memory_bytes_max().map(|bytes| ("data", bytes)).into_iter().chain(others).collect()
+    }
+
     /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
     pub fn render_metrics(&self) -> String {
         let mut registry = Registry::with_prefix("steadfast");
         self.inner.monitor.register_log_metrics(&mut registry);
         self.inner.monitor.register_shard_metrics(&mut registry);
         self.inner.monitor.register_shard_counters(&mut registry);
+        self.inner.monitor.register_snapshot_counters(&mut registry);
+        self.inner.monitor.register_peer_metrics(&mut registry);
         self.inner.membership.scrubber.register(&mut registry);
         let memory_max = self.memory_bytes_max().map_or(f64::INFINITY, |bytes| bytes as f64);
         registry.register(

@@ -111,3 +111,39 @@ fn replica_count_goes_to_five_and_back_without_a_failed_write() {
         Box::pin(join(join_all(keys.map(write)), changes)).await;
     });
 }
+
+#[test]
+fn new_replicas_of_a_short_log_vote_after_their_snapshot_and_are_ready_when_the_operation_ends() {
+    with_hosts(5, |hosts, fabric| async move {
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(2)).await;
+        let node = &hosts[leader].node;
+        run(node, &["SETRANGE", "k", "200000", "x"]).await.expect("it serves");
+        let replica_of = |host: &SimHost| host.node.inner.replicas.get(SHARD);
+        let (old, new): (Vec<_>, Vec<_>) = (0..5).partition(|host| replica_of(&hosts[*host]).is_some());
+        for from in old {
+            // The second one purges the log.
+            for _ in 0..2 {
+                sleep(Duration::from_millis(500)).await;
+                hosts[from].node.take_snapshot(SHARD, deadline()).await.expect("there is room");
+            }
+            new.iter().for_each(|to| fabric.set_link_bandwidth(&format!("m{from}"), &format!("m{to}"), Some(100_000)));
+        }
+        let five = MembershipChangeRequest::SetReplicas { count: 5 };
+        let id = node.begin_membership_change(&five, "", None, deadline()).await.expect("there are five").operation;
+        let end = deadline();
+        while node.operation_progress(id).is_none_or(|it| it.record.ended.is_none()) {
+            assert!(Instant::now() < end, "the operation ends");
+            let voters = replica_of(&hosts[leader]).expect("it stays").voter_sets().concat();
+            for host in hosts.iter().filter(|host| voters.contains(&host.node.inner.ctx.node_id())) {
+                assert_eq!(replica_of(host).map(|it| it.read_applied_state().state.key_count()), Some(1));
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(Vec::from_iter(hosts.iter().filter_map(|host| host.node.why_not_ready())), [""; 0]);
+        let metrics: String = hosts.iter().map(|host| host.node.render_metrics()).collect();
+        for name in ["steadfast_peer_snapshots_sent_total", "steadfast_shard_snapshots_installed_total"] {
+            assert_eq!(metrics.lines().filter(|it| it.starts_with(name) && it.ends_with(" 1")).count(), 2, "{name}");
+        }
+    });
+}

@@ -229,11 +229,13 @@ impl PeerFrame {
 pub(super) struct PeerFrameReader<R> {
     reader: R,
     buffer: BytesMut,
+    /// Bytes read that metrics do not have yet.
+    pub(super) uncounted_bytes: u64,
 }
 
 impl<R: AsyncRead + Unpin> PeerFrameReader<R> {
     pub(super) fn new(reader: R) -> Self {
-        Self { reader, buffer: BytesMut::new() }
+        Self { reader, buffer: BytesMut::new(), uncounted_bytes: 0 }
     }
 
     /// Reads some bytes, not necessarily a whole frame. Cancel-safe.
@@ -241,7 +243,10 @@ impl<R: AsyncRead + Unpin> PeerFrameReader<R> {
         self.buffer.reserve(READ_BYTES);
         match self.reader.read_buf(&mut self.buffer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            _ => Ok(()),
+            read => {
+                self.uncounted_bytes += read as u64;
+                Ok(())
+            }
         }
     }
 
@@ -292,11 +297,14 @@ pub(super) struct FrameWriteBuffer {
     bytes: usize,
     /// Whether any are buffered, here or in the stream: TLS accepts more than its socket does.
     is_unflushed: bool,
+    /// Bytes pushed that metrics do not have yet.
+    pub(super) uncounted_bytes: u64,
 }
 
 impl FrameWriteBuffer {
     pub(super) fn push(&mut self, frame: PeerFrame) {
         self.bytes += frame.len();
+        self.uncounted_bytes += frame.len() as u64;
         self.is_unflushed = true;
         frame.encode_header(&mut self.tail);
         if frame.body.len() <= JOINED_BYTES_MAX.saturating_sub(self.tail.len()) {

@@ -224,6 +224,7 @@ async fn serve_inbound(
     };
     let mut writer = stream.writer;
     let Err(end) = answering.run(&mut writer).await;
+    answering.count_traffic();
     if let DisconnectReason::ClosedLocally(refusal) = &end {
         send_goodbye(answering.outgoing, &mut writer, &mut answering.reader, refusal).await;
     }
@@ -286,7 +287,10 @@ impl InboundPeerConnection<'_> {
             tokio::select! {
                 biased;
                 _changed = self.newest.changed() => self.check_not_superseded()?,
-                _now = tick.tick() => self.check_idle_timeout()?,
+                _now = tick.tick() => {
+                    self.count_traffic();
+                    self.check_idle_timeout()?;
+                }
                 () = wait_for_close(&mut self.closing), if self.receive_state == InboundDrainPhase::Open => self.send_go_away(),
                 written = self.outgoing.flush(writer), if !self.outgoing.is_empty() => written?,
                 Some(done) = self.running.next(), if self.can_buffer_responses() => {
@@ -431,6 +435,12 @@ impl InboundPeerConnection<'_> {
             return Err(DisconnectReason::ClosedLocally(ConnectionRefusal::new(ConnectionRefusalCode::Replaced, text)));
         }
         Ok(())
+    }
+
+    fn count_traffic(&mut self) {
+        if let Some(peer) = self.peer {
+            peer.count_traffic(&mut self.reader, &mut self.outgoing);
+        }
     }
 
     fn check_idle_timeout(&self) -> Result<(), DisconnectReason> {

@@ -39,6 +39,7 @@ pub(super) async fn maintain_connection(inner: Arc<PeerTransportInner>, known: A
                 let address = connection.address.clone();
                 tracing::info!(peer = %known.node, %address, "connected");
                 known.mark_reachable();
+                known.counters.connections.inc();
                 try_number = 0;
                 let opened = known.link.open();
                 known.set_connected(Some(Instant::now()));
@@ -126,7 +127,7 @@ pub(super) async fn serve_outbound(
     let mut writer = stream.writer;
     let Err(end) = asking.run(&mut writer).await;
     if let DisconnectReason::ClosedLocally(refusal) = &end {
-        send_goodbye(asking.outgoing, &mut writer, &mut asking.reader, refusal).await;
+        send_goodbye(std::mem::take(&mut asking.outgoing), &mut writer, &mut asking.reader, refusal).await;
     }
     end
 }
@@ -160,6 +161,13 @@ enum OutboundDrainPhase {
 
 /// The loop only ends with an error.
 type Never = std::convert::Infallible;
+
+/// The task of a snapshot's connection is aborted, often before its first tick.
+impl Drop for OutboundPeerConnection<'_> {
+    fn drop(&mut self) {
+        self.peer.count_traffic(&mut self.reader, &mut self.outgoing);
+    }
+}
 
 impl OutboundPeerConnection<'_> {
     async fn run<W>(&mut self, writer: &mut W) -> Result<Never, DisconnectReason>
@@ -218,6 +226,7 @@ impl OutboundPeerConnection<'_> {
     }
 
     fn check_idle_and_send_status(&mut self) -> Result<(), DisconnectReason> {
+        self.peer.count_traffic(&mut self.reader, &mut self.outgoing);
         if limits::PEER_SILENCE_MAX <= self.last_heard.elapsed() {
             return Err(idle_timeout_error(self.peer.node));
         }

@@ -13,7 +13,7 @@ use super::connect::{self, PeerConnectError};
 use super::frame::PeerRequestKind;
 use super::hello::ConnectionPurpose;
 use super::link::{PeerLink, PendingPeerResponse, RequestNotSent};
-use super::peer_state::{PeerAnnouncement, PeerState, UnreachableReason, to_millis};
+use super::peer_state::{PeerAnnouncement, PeerCounters, PeerState, UnreachableReason, to_millis};
 use super::{PeerTransportInner, outbound};
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime::{self, Task};
@@ -62,6 +62,15 @@ impl PeerHandle {
     pub(crate) fn min_recent_round_trip(&self) -> Option<Duration> {
         let round_trips = self.state.round_trips.lock().expect("no step below panics");
         round_trips.iter().min().copied().filter(|_| round_trips.len() == ROUND_TRIPS_KEPT)
+    }
+
+    /// Returns how long the last status exchange took.
+    pub(crate) fn last_round_trip(&self) -> Option<Duration> {
+        self.state.round_trips.lock().expect("no step below panics").back().copied()
+    }
+
+    pub(crate) fn counters(&self) -> &PeerCounters {
+        &self.state.counters
     }
 
     /// Returns the milliseconds since the last contact; `None` for never.

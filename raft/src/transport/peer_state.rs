@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{BootNumber, NodeId, ReleaseVersion};
 use tokio::sync::Notify;
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 
 use super::closing::DisconnectReason;
 use super::exchange::GossipedAddress;
+use super::frame::{FrameWriteBuffer, PeerFrameReader};
 use super::hello::HandshakeInfo;
 use super::link::PeerLink;
 use crate::sys::net::PeerAddress;
@@ -38,6 +40,16 @@ pub(super) struct PeerState {
     pub(super) origin: Instant,
     /// Milliseconds from `origin` to the last contact, plus 1; 0 for never.
     pub(super) heard_ms: AtomicU64,
+    pub(super) counters: PeerCounters,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerCounters {
+    /// Connections for requests that were made to it, including the first.
+    pub(crate) connections: Counter,
+    pub(crate) sent_bytes: Counter,
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_snapshots: Counter,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,6 +105,7 @@ impl PeerState {
             last_failure: Mutex::default(),
             origin: Instant::now(),
             heard_ms: AtomicU64::new(0),
+            counters: PeerCounters::default(),
         }
     }
 
@@ -167,6 +180,12 @@ impl PeerState {
             round_trips.pop_front();
         }
         round_trips.push_back(took);
+    }
+
+    /// Takes over what a connection has counted by itself, so that requests touch nothing shared.
+    pub(super) fn count_traffic<R>(&self, reader: &mut PeerFrameReader<R>, outgoing: &mut FrameWriteBuffer) {
+        self.counters.received_bytes.inc_by(std::mem::take(&mut reader.uncounted_bytes));
+        self.counters.sent_bytes.inc_by(std::mem::take(&mut outgoing.uncounted_bytes));
     }
 
     pub(super) fn mark_heard(&self) {

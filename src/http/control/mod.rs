@@ -55,7 +55,14 @@ pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, r
     let certificate_s = app.tls.as_ref().map(TlsContext::seconds_left);
     let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_usage_by_part());
     memory_parts.push(("requests", memory.requests_held_bytes()));
-    let holdings = MemoryAndCertExpiryGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+    let mut memory_parts_max = app.node.memory_max_by_part();
+    memory_parts_max.push(("requests", memory.requests_bytes_max()));
+    let holdings = MemoryAndCertExpiryGauges {
+        certificate_s,
+        memory_limit_bytes: memory.limit_bytes,
+        memory_parts,
+        memory_parts_max,
+    };
     let body = app.metrics.render(&app.node.render_metrics(), &holdings, &app.activity.redis_ports, format);
     Ok(([("content-type", format.content_type())], body).into_response())
 }

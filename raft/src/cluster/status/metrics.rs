@@ -1,10 +1,11 @@
 //! Metrics in the OpenMetrics text format. They are collected on request, off the hot path.
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
@@ -12,8 +13,11 @@ use prometheus_client::registry::Registry;
 
 use super::StatusMonitor;
 use crate::replica::Shard;
+use crate::replica::snapshots::SnapshotMetrics;
+use crate::transport::peer::PeerHandle;
 
-type PerShardGauges = Family<[(&'static str, String); 1], Gauge>;
+type OneMetricLabel = [(&'static str, String); 1];
+type PerShardGauges = Family<OneMetricLabel, Gauge>;
 pub(crate) type TwoMetricLabels = [(&'static str, String); 2];
 
 #[derive(Debug)]
@@ -113,6 +117,53 @@ impl StatusMonitor {
             "Requests blocked on a key change; Redis clients blocked on the same key count as one",
             &|it| it.key_waiter_count(),
         );
+        family("shard_snapshot_bytes", "Size of the snapshot that was last written or read", &|it| {
+            it.snapshots().metrics.bytes.get().cast_unsigned()
+        });
+    }
+
+    pub(crate) fn register_snapshot_counters(&self, registry: &mut Registry) {
+        let shards = self.replicas.all();
+        let mut count = |name: &str, help: &str, of: fn(&SnapshotMetrics) -> &Counter| {
+            let counts = shards.iter().map(|it| (it.group().shard.0, of(&it.snapshots().metrics).get()));
+            registry.register(name, help, labelled_counters("shard", counts));
+        };
+        count("shard_snapshots_taken", "Snapshots written by this replica", |it| &it.taken);
+        count("shard_snapshots_failed", "Attempts at one that failed; the log grows until one succeeds", |it| {
+            &it.failed
+        });
+        count("shard_snapshots_installed", "Snapshots from the leader that replaced this replica's state", |it| {
+            &it.installed
+        });
+    }
+
+    pub(crate) fn register_peer_metrics(&self, registry: &mut Registry) {
+        let peers = self.ctx.transport().peers();
+        let mut gauge = |name: &str, help: &str, value: fn(&PeerHandle) -> f64| {
+            let family = Family::<OneMetricLabel, Gauge<f64, AtomicU64>>::default();
+            for peer in &peers {
+                family.get_or_create(&[("peer", peer.node_id().0.to_string())]).set(value(peer));
+            }
+            registry.register(name, help, family);
+        };
+        gauge("peer_connected", "1 if this node can send requests to the peer, else 0", |it| it.is_connected().into());
+        gauge("peer_round_trip_seconds", "Duration of the last status exchange; NaN without a connection", |it| {
+            it.last_round_trip().filter(|_| it.is_connected()).map_or(f64::NAN, |took| took.as_secs_f64())
+        });
+        let mut count = |name: &str, help: &str, value: fn(&PeerHandle) -> u64| {
+            let counts = peers.iter().map(|it| (it.node_id().0, value(it)));
+            registry.register(name, help, labelled_counters("peer", counts));
+        };
+        count("peer_reconnects", "Connections to the peer after the first", |it| {
+            it.counters().connections.get().saturating_sub(1)
+        });
+        count("peer_sent_bytes", "Bytes sent to the peer, updated each second", |it| it.counters().sent_bytes.get());
+        count("peer_received_bytes", "Bytes received from the peer, updated each second", |it| {
+            it.counters().received_bytes.get()
+        });
+        count("peer_snapshots_sent", "Snapshots that leaders here sent to the peer", |it| {
+            it.counters().sent_snapshots.get()
+        });
     }
 
     /// Registers what only grows: as a counter, and under its first name as a gauge.
@@ -167,7 +218,16 @@ impl StatusMonitor {
         family("shard_read_round_seconds", "Latency of a read confirmation round", &|it| {
             &it.histograms().round_seconds
         });
+        family("shard_snapshot_seconds", "Time to write a snapshot", &|it| &it.snapshots().metrics.seconds);
     }
+}
+
+fn labelled_counters(label: &'static str, counts: impl Iterator<Item = (u32, u64)>) -> Family<OneMetricLabel, Counter> {
+    let family = Family::<OneMetricLabel, Counter>::default();
+    for (id, count) in counts {
+        family.get_or_create(&[(label, id.to_string())]).inc_by(count);
+    }
+    family
 }
 
 fn gauge_with_value(value: u64) -> Gauge {

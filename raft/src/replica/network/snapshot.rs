@@ -42,7 +42,9 @@ pub(super) async fn send_snapshot(
     transfer.send_chunks(snapshot).await?;
     let finish = SnapshotFinishRequest { transfer: transfer.transfer };
     let waiting = transfer.send_request(PeerRequestKind::SnapshotFinish, &finish)?;
-    Ok(transfer.await_response(waiting, INSTALL_RESPONSE_TIMEOUT).await?)
+    let response = transfer.await_response(waiting, INSTALL_RESPONSE_TIMEOUT).await?;
+    peer.counters().sent_snapshots.inc();
+    Ok(response)
 }
 
 struct OutgoingSnapshotTransfer<'a> {

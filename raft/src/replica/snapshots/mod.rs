@@ -21,11 +21,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use openraft::storage::Snapshot;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_codec::types::{LeaderTerm, ReplicaId};
 use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, ValueWithCodec, limits};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
+use tokio::time::Instant;
 
 pub use self::opening::{OfflineReplica, RecoveredShardState, ShardRecoveryError};
 use self::snapshot_data::SnapshotData;
@@ -65,6 +69,25 @@ pub(crate) struct ShardSnapshots {
     mutant_previous_state: Arc<Mutex<Option<ShardStateMachine>>>,
     /// Held while saving or removing snapshots, so that neither acts on an outdated view.
     write_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) metrics: Arc<SnapshotMetrics>,
+}
+
+#[derive(Debug)]
+pub(crate) struct SnapshotMetrics {
+    pub(crate) taken: Counter,
+    pub(crate) failed: Counter,
+    pub(crate) installed: Counter,
+    /// How long writing one took.
+    pub(crate) seconds: Histogram,
+    /// The size of the last one verified.
+    pub(crate) bytes: Gauge,
+}
+
+impl Default for SnapshotMetrics {
+    fn default() -> Self {
+        let (taken, failed, installed, bytes) = Default::default();
+        Self { taken, failed, installed, seconds: Histogram::new(exponential_buckets(0.01, 4.0, 8)), bytes }
+    }
 }
 
 impl ShardSnapshots {
@@ -78,6 +101,7 @@ impl ShardSnapshots {
             verified: Arc::default(),
             mutant_previous_state: Arc::default(),
             write_lock: Arc::default(),
+            metrics: Arc::default(),
         }
     }
 
@@ -92,7 +116,13 @@ impl ShardSnapshots {
     /// Writes, publishes and checks a snapshot, then drops all but it and the previous verified one.
     ///
     /// On error, the earlier snapshots are unchanged.
-    pub(crate) async fn save(&self, mut content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
+    pub(crate) async fn save(&self, content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
+        self.write_and_prune(content).await.inspect_err(|_| {
+            self.metrics.failed.inc();
+        })
+    }
+
+    async fn write_and_prune(&self, mut content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
         if Mutant::SnapshotMissesLast.is_enabled()
             && let Some(before) = lock(&self.mutant_previous_state).clone()
         {
@@ -106,7 +136,10 @@ impl ShardSnapshots {
         if !listed.contains(&position) {
             let (store, group) = (Arc::clone(&self.store), self.group);
             let write = move || write_and_report_if_verified(&*store, group, position, &content);
+            let started = Instant::now();
             let (manifest, is_checked) = self.run_blocking(write).await?;
+            self.metrics.taken.inc();
+            self.metrics.seconds.observe(started.elapsed().as_secs_f64());
             if is_checked {
                 self.mark_verified(position, manifest.bytes).await?;
             }
@@ -216,6 +249,7 @@ impl ShardSnapshots {
     /// Marks a fully read snapshot of `bytes` bytes as verified.
     async fn mark_verified(&self, position: LogPosition, bytes: u64) -> io::Result<()> {
         lock(&self.verified).insert(position);
+        self.metrics.bytes.set(bytes.cast_signed());
         Ok(self.log.note_snapshot_index_and_size(Some(position), bytes).await?)
     }
 
@@ -319,6 +353,7 @@ impl ShardSnapshots {
             self.finish_receive(writer, manifest).await?
         };
         let content = self.load(kept).await?;
+        self.metrics.installed.inc();
         // A follower that falls behind again and again must not fill its disk with snapshots.
         if let Err(error) = self.prune_to_two(position).await {
             tracing::warn!(group = %self.group, %error, "older snapshots could not be dropped");
