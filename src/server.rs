@@ -174,7 +174,7 @@ async fn serve_node(
         listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
         ports.0.push(port);
     }
-    let mut app = HttpSharedState::new(node.clone(), gate, tls.clone(), files, memory, ports);
+    let mut app = HttpSharedState::new(node.clone(), gate, tls.clone(), (files, memory), ports);
     app.diagnostics = Arc::new(DiagnosticsSource::new(&config, recommended_file_limit(redis_ports)));
     let app = Arc::new(if has_dev_link { app.linked_to_dev()? } else { app });
     let _sampler = app.start_monitoring();

@@ -23,7 +23,7 @@ pub(super) struct HttpTestConnection {
 
 pub(super) fn run_test_on_in_memory_http(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection)) {
     run_with_users(shards, async |node, gate| {
-        let app = HttpSharedState::new(node, gate, None, None, ClientMemoryPools::new(None), RedisPorts::default());
+        let app = HttpSharedState::new(node, gate, None, (None, ClientMemoryPools::new(None)), RedisPorts::default());
         let (connections, phase) = (&app.capacity.connections, watch::Sender::default());
         let slot = connections.register([127, 0, 0, 1].into(), connections.acquire_permit_evicting_idle().await);
         let draining = DrainSignal::new(phase.subscribe(), None);

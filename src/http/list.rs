@@ -118,7 +118,7 @@ pub(super) fn list_error_to_problem(error: &RequestError, status: &LocalClusterS
 fn parse_list_consistency(uri: &Uri) -> Result<(ReadConsistency, &'static str), Box<Problem>> {
     Ok(match kv::parse_consistency(&QueryParams::pick(uri, &[QueryParam::Consistency])?)? {
         stale @ ReadConsistency::Stale { .. } => (stale, "stale"),
-        _ => (ReadConsistency::Linearizable, "linearizable"),
+        ReadConsistency::Linearizable | ReadConsistency::Lease => (ReadConsistency::Linearizable, "linearizable"),
     })
 }
 

@@ -81,8 +81,7 @@ impl HttpSharedState {
         node: Node,
         authenticator: Arc<Authenticator>,
         tls: Option<TlsContext>,
-        files: Option<u64>,
-        memory: ClientMemoryPools,
+        (files, memory): (Option<u64>, ClientMemoryPools),
         redis_ports: RedisPorts,
     ) -> Self {
         let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpResourceBudgets::new(files, memory));

@@ -1,5 +1,7 @@
 //! What is wrong in a [`ClusterReport`], and what to do about it.
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -28,12 +30,19 @@ pub struct ClusterProblem {
     pub next: String,
 }
 
+/// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
+pub const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
+
 pub(super) const LOST_QUORUM_ADVICE: &str =
     "start the nodes that are down; if their data is lost for good: steadfast cluster recover --help";
 
 impl ClusterReport {
     pub fn into_status(self, node: Option<u32>) -> ClusterStatus {
         ClusterStatus { node, headline: self.headline(), problems: self.problems(), report: self }
+    }
+
+    pub fn may_be_between_leaders(&self) -> bool {
+        self.verdict == ClusterHealthVerdict::Unavailable && !self.lacks_quorum()
     }
 
     pub(super) fn lacks_quorum(&self) -> bool {

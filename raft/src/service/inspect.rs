@@ -16,7 +16,7 @@ use crate::node::is_age_within;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 /// An answer may take long, but a peer that is alive is heard from meanwhile.
-const SILENCE_MAX: Duration = Duration::from_millis(1_500);
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Answers a peer's question. `None`: it cannot.

@@ -6,9 +6,10 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
 use steadfast_cli::api::cluster::{ClusterView, NodeView};
+use steadfast_cli::output::problems::LEADERLESS_GRACE;
 use steadfast_cli::output::{ClusterReport, EndpointStatusResult};
 use steadfast_codec::types::NodeId;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::membership::operation_to_wire;
 use super::{local_view, view};
@@ -26,15 +27,23 @@ pub(in crate::http) async fn handle_verdict(
     request: Request,
 ) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
-    let own = local_view(app);
-    let others = own.nodes.iter().filter(|node| Some(node.id) != own.node);
-    let mut views = join_all(others.map(|node| fetch_view(app, node))).await;
-    let (node, endpoint) = (own.node, own.nodes.iter().find(|it| Some(it.id) == own.node).map(endpoint_of));
-    views.push(EndpointStatusResult { endpoint: endpoint.unwrap_or_default(), view: Ok(local_view(app)) });
-    let reported = view::shards_to_wire(&app.node.status(), &app.node.shard_reports());
-    let mut report = ClusterReport::from_status_and_peer_reports(views, &[reported]);
+    let (started, mut report) = (Instant::now(), survey(app).await);
+    while report.may_be_between_leaders() && started.elapsed() < LEADERLESS_GRACE {
+        sleep(LEADERLESS_GRACE / 5).await;
+        report = survey(app).await;
+    }
     report.add_operation_notices(&app.node.membership_operations().iter().map(operation_to_wire).collect::<Vec<_>>());
-    Ok(json_response(StatusCode::OK, &report.into_status(node)))
+    Ok(json_response(StatusCode::OK, &report.into_status(app.node.cluster_id().map(|_| app.node.id().0))))
+}
+
+async fn survey(app: &HttpSharedState) -> ClusterReport {
+    let nodes = local_view(app).nodes;
+    let (own, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.id == app.node.id().0);
+    let mut views = join_all(others.into_iter().map(|node| fetch_view(app, node))).await;
+    let endpoint = own.into_iter().map(endpoint_of).next().unwrap_or_default();
+    views.push(EndpointStatusResult { endpoint, view: Ok(local_view(app)) });
+    let reported = view::shards_to_wire(&app.node.status(), &app.node.shard_reports());
+    ClusterReport::from_status_and_peer_reports(views, &[reported])
 }
 
 async fn fetch_view(app: &HttpSharedState, node: &NodeView) -> EndpointStatusResult {

@@ -2,9 +2,10 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::node::api::{ForwardingMode, RequestError};
+use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::LongPollReadError;
 use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
@@ -155,7 +156,7 @@ pub(super) async fn handle_command(
                 let streamed = Box::pin(node.stream_reply(calls.remove(0), asked.consistency, deadline)).await;
                 Ok(response::streamed_command_response(streamed, &answered.header))
             }
-            Ok(answered) => Ok(response::command_response(&answered)),
+            Ok(answered) => Ok(with_stages(response::command_response(&answered), answered.stages)),
             Err(error) => error_or_redirect(&error, wanted, node, uri),
         }
     };
@@ -169,15 +170,17 @@ async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant
     let is_single = request.mode == SingleTxnOrBatchMode::Single;
     let render = if is_single { response::render_single_write_response } else { response::render_txn_response };
     match write_and_get_ttl_if_bound_hit(node, request, deadline).await {
-        Ok((written, ends_in_ms)) => {
-            let mut response = render(&written, ends_in_ms);
-            if let Some(stages) = written.stages {
-                response.extensions_mut().insert(stages);
-            }
-            Ok(response)
-        }
+        Ok((written, ends_in_ms)) => Ok(with_stages(render(&written, ends_in_ms), written.stages)),
         Err(error) => error_or_redirect(&error, ReadOrWrite::Write, node, uri),
     }
+}
+
+/// Passes a write's stages to the router, for `Server-Timing` and the slow log.
+fn with_stages(mut response: Response, stages: Option<WriteTimings>) -> Response {
+    if let Some(stages) = stages {
+        response.extensions_mut().insert(stages);
+    }
+    response
 }
 
 fn long_poll_error_or_redirect(error: &LongPollReadError, node: &Node, uri: &Uri) -> HttpHandlerResult {

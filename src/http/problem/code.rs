@@ -381,6 +381,10 @@ error_codes! {
     NoSuchShard = "no-such-shard", 404, "There is no such shard here",
         advice: "`steadfast shard list`",
         hint: "see GET /v1/cluster";
+    /// the node that `node` names did not answer the one that was asked
+    NodeUnreachable = "node-unreachable", 503, "That node cannot be reached",
+        advice: "`steadfast cluster status`",
+        hint: "see GET /v1/cluster/status";
     /// the value is not a 64-bit integer
     NotANumber = "not-a-number", 409, "The value is no number",
         advice: "store an integer, or use another key",
@@ -398,10 +402,6 @@ error_codes! {
     /// an import's `Content-Type` is not `application/x-ndjson`
     NotNdjson = "not-ndjson", 415, "The body must be JSON lines",
         advice: "set that header";
-    /// the node that `node` names did not answer the one that was asked
-    NodeUnreachable = "node-unreachable", 503, "That node cannot be reached",
-        advice: "`steadfast cluster status`",
-        hint: "see GET /v1/cluster/status";
     /// `/readyz`: the node is not ready for requests
     NotReady = "not-ready", 503, "This node is not ready",
         advice: "`detail` says why; a node that is [catching up](monitoring.md#readiness) needs only time";

@@ -16,6 +16,7 @@ use crate::client::membership::Change;
 use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
+use crate::output::problems::LEADERLESS_GRACE;
 use crate::output::report::{ClusterHealthVerdict, ClusterReport};
 
 pub mod survey;
@@ -266,8 +267,6 @@ Queries every endpoint, and every node they list, for its local view, so it work
 and without a quorum. A node counts only once its replicas have caught up. Exits with 10 unless the
 cluster is healthy; warnings do not change that.";
 
-/// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
-const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Surveys the cluster, again if a leader is missing, and adds the running operations.

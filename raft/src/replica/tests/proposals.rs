@@ -135,7 +135,7 @@ fn put_command(value: usize) -> LogCommand {
 
 /// Runs a test with its seed, within a simulated minute.
 pub(super) async fn run_simulated(test: impl Future<Output = ()>) {
-    let bounded = timeout(Duration::from_secs(60), test);
+    let bounded = timeout(Duration::from_secs(60), Box::pin(test));
     runtime::with_seed(1, bounded).await.expect("a minute is enough");
 }
 

@@ -72,7 +72,7 @@ function probeResults(probes) {
     h(`div.headline.${tone}`, icon(tone), h("p", violations ? plural(violations, "violation") : "No violations")),
     h(
       "p.muted",
-      "Nodes keep writing and reading reserved keys of each shard, and check for stale reads and lost writes.",
+      "Nodes keep writing and reading a hidden counter in each shard, and check for stale reads and lost writes.",
     ),
     facts([
       ["Operations", count(operations)],
