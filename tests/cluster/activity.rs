@@ -13,6 +13,7 @@ fn get(cluster: &ProcessCluster, target: &str) -> Value {
 #[test]
 fn one_node_reports_the_clients_activity_and_verdict_of_all() {
     let mut cluster = ProcessCluster::bootstrap(STEADY);
+    cluster.nodes.iter_mut().for_each(|node| node.runs_probe = true);
     let mut redis = RedisTextClient::connect(open_redis_ports(&mut cluster)[1]);
     for command in ["CLIENT SETNAME shop", "CONFIG SET slowlog-log-slower-than 0", "SET k v"] {
         assert_eq!(redis.run_command(command), "OK");

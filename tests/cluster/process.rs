@@ -39,6 +39,8 @@ pub(crate) struct NodeProcess {
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
     /// The token that its clients send.
     pub(crate) token: Option<&'static str>,
+    /// Off by default: without a quorum, a write would queue behind the probe's entry, and so have another outcome.
+    pub(crate) runs_probe: bool,
     /// Its settings file.
     config: PathBuf,
     pub(crate) server: ServerProcess,
@@ -52,7 +54,7 @@ impl NodeProcess {
         let server = ServerProcess::new(root.join(format!("{name}.stderr")));
         let (data, program) = (root.join(name), PROGRAM.into());
         let (http, peer, environment) = (free_address(), free_address(), Vec::new());
-        Self { data, http, peer, program, environment, token: None, config, server }
+        Self { data, http, peer, program, environment, token: None, runs_probe: false, config, server }
     }
 
     /// Starts it. Its output is appended to that of its earlier processes.
@@ -78,6 +80,9 @@ impl NodeProcess {
     fn spawn_logged(&mut self, command: &mut Command, flags: &[&str]) {
         command.args(node_start_args(&self.data, self.http, self.peer, None));
         command.arg("--config").arg(&self.config).args(flags);
+        if !self.runs_probe && self.program == Path::new(PROGRAM) {
+            command.env("STEADFAST_CORRECTNESS_PROBE", "false");
+        }
         self.server.annotate_log("--- start").expect("a file to append");
         self.server.start(command).expect("the program starts");
     }

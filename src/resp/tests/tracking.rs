@@ -74,9 +74,10 @@ fn a_gap_in_the_history_invalidates_everything() {
     with_port(1, async |port| {
         let (mut cache, mut other) =
             (RespTestClient::connect_and_track(&port, "").await, RespTestClient::connect(&port));
-        let fill =
-            format!("for i = 0, {} do redis.call('SET', i, 1) end", steadfast_codec::limits::DELETED_WITH_EVENTS_MAX);
-        assert_eq!(other.run_inline(&format!("EVAL \"{fill}\" 0")).await, "$-1");
+        for thousand in 0..=steadfast_codec::limits::DELETED_WITH_EVENTS_MAX / 1_000 {
+            let pairs: String = (0..1_000).map(|key| format!(" {} 1", 1_000 * thousand + key)).collect();
+            assert_eq!(other.run_inline(&format!("MSET{pairs}")).await, "+OK");
+        }
         cache.pushes().await;
         assert_eq!(cache.run_tracked("GET 7").await, "$1 1");
         other.run_inline("FLUSHALL").await;

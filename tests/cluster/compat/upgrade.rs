@@ -45,6 +45,7 @@ fn release_0_2_is_upgraded_under_load() {
 fn upgrade_under_load(release: PastRelease) {
     let (old, new) = (&release.binary_path(), Path::new(PROGRAM));
     let mut cluster = ProcessCluster::start_with_binary(old, SMALL).into_bootstrapped(SHARDS);
+    cluster.nodes.iter_mut().for_each(|node| node.runs_probe = true);
     let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
     let exchange = |cluster: &mut ProcessCluster, node: usize, program: &Path| {
         load.wait_for_writes(WRITES);

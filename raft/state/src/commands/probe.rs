@@ -57,3 +57,25 @@ impl RedisCall {
         by_number(self.operation).is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::Encode;
+
+    use super::*;
+    use crate::keyspace::Keyspace;
+    use crate::machine::ShardStateMachine;
+    use crate::machine::content::SnapshotStateLoader;
+
+    #[test]
+    fn probe_calls_keep_their_numbers_and_snapshots_their_counter() {
+        let numbers = [false, true].map(|increments| RedisCall::probe("k".into(), increments).to_bytes().slice(..2));
+        assert_eq!(numbers, [&b"\x0f\xfe"[..], b"\x0f\xff"]);
+        let mut keyspace = Keyspace::default();
+        keyspace.probe_counter = 7;
+        let (state, mut loader) =
+            (ShardStateMachine::default().with_keyspace(keyspace), SnapshotStateLoader::default());
+        state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
+        assert_eq!(loader.finish().unwrap().keyspace().probe_counter, 7);
+    }
+}

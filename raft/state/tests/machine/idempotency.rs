@@ -103,7 +103,7 @@ fn idempotency_key_and_its_record_match_golden_bytes() {
     shard.apply(request);
     let content = shard.state.snapshot_chunks().next().expect("it has a header");
     let record = unhex(&format!(
-        "00000001 00000044 01 {id} 00000000000003e9 0000000000000000 0000000000000002 \
+        "00000001 0000000000000000 00000044 01 {id} 00000000000003e9 0000000000000000 0000000000000002 \
          0000000000000000 0000000000000001 00000007 06 01 00 0001 03 00"
     ));
     assert!(content[0] == 9 && content.ends_with(&record), "{content:?}");

@@ -341,7 +341,7 @@ fn session_commands_and_records_match_golden_bytes() {
     shard.acquire("a", id, 2);
     let content = shard.state.snapshot_chunks().next().expect("it has a header");
     let records = unhex(
-        "00000003 00000000 \
+        "00000003 00000000 0000000000000000 \
          0000001b 01 00000000000003e8 0000000000003e80 0000000000000001 0000 \
          00000014 02 00000000000003e8 000161 00000000000003e9 \
          00000019 03 000161 00000000000003e9 01 00000000000003e8 0002 0000",
