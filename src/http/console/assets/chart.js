@@ -26,10 +26,15 @@ function segments(points, field, top) {
 function plotLine(points, { field, kind }, top) {
   if (kind === "failed" && !points.some((point) => point[field])) return null;
   const runs = segments(points, field, top);
+  const line = runs.map((run) => `M${run.join("L")}`).join("");
   // With "h0", a point between two gaps is a dot.
-  const line = runs.map((run) => `M${run.join("L")}h0`).join("");
+  const dots = runs.map((run) => (run.length === 1 ? `M${run[0]}h0` : "")).join("");
   const area = runs.map((run) => `M${run[0][0]},100L${run.join("L")}V100z`).join("");
-  return [kind === "first" && svg("path.area", { d: area }), svg(`path.line.${kind}`, { d: line })];
+  return [
+    kind === "first" && svg("path.area", { d: area }),
+    svg(`path.line.${kind}`, { d: line }),
+    svg(`path.line.dots.${kind}`, { d: dots }),
+  ];
 }
 
 function cursorHandlers(points, index, moveCursor) {

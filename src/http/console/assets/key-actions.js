@@ -79,11 +79,15 @@ export function editElement(key, type, row, onSaved) {
     const word = await key.query(read[0], key.word, read[1]);
     return { value: word === null ? null : fromWord(word), instead: "The element no longer exists." };
   };
+  const save = (value, base) =>
+    key.changeIf(read, base.value, write(toWord(value))).catch((error) => {
+      throw error.message.includes("not a valid float") ? new Error("a score must be a number, such as 1.5") : error;
+    });
   openEditor({
     title: type === "zset" ? "Edit the score" : "Edit the value",
     subject: [rowName(row), " of ", showBytes(key.name)],
     base: { value: row.value },
-    save: (value, base) => key.changeIf(read, base.value, write(toWord(value))),
+    save,
     current,
     onSaved,
   });
