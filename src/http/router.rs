@@ -338,7 +338,7 @@ mod tests {
                 ("GET /", "none", "no-such-route"),
                 ("GET /ui/", "node", "<title>"),
                 ("GET /ui/../Cargo.toml", "node", "no-such-route"),
-                ("GET /v1/activity?node=9", "cluster", "node-unreachable"),
+                ("GET /v1/activity?node=9", "cluster", "no-such-node"),
                 ("GET /wp-admin", "none", "no-such-route"),
             ] {
                 let before = count(label);

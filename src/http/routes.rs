@@ -107,7 +107,7 @@ impl HttpRoute {
     }
 
     const fn with_per_node_docs(self, parameters: &'static [&'static str]) -> Self {
-        self.parameters(parameters).error_statuses(&[400, 503])
+        self.parameters(parameters).error_statuses(&[400, 404, 503])
     }
 
     const fn with_node_change_docs(self) -> Self {

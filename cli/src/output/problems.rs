@@ -73,7 +73,7 @@ impl ClusterReport {
         let names: Vec<_> = leaderless.map(|shard| format!("s{}", shard.id)).collect();
         let what = match &names[..] {
             [] => return None,
-            all if all.len() == self.shards.len() => "no shard has a leader, so no key is served".to_owned(),
+            all if all.len() == self.shards.len() => "no shard has a leader, so only stale reads are served".to_owned(),
             [one] => format!("shard {one} has no leader"),
             some => format!("shards {} have no leader", some.join(", ")),
         };

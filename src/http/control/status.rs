@@ -43,7 +43,14 @@ async fn survey(app: &HttpSharedState) -> ClusterReport {
     let endpoint = own.into_iter().map(endpoint_of).next().unwrap_or_default();
     views.push(EndpointStatusResult { endpoint, view: Ok(local_view(app)) });
     let reported = view::shards_to_wire(&app.node.status(), &app.node.shard_reports());
-    ClusterReport::from_status_and_peer_reports(views, &[reported])
+    let mut report = ClusterReport::from_status_and_peer_reports(views, &[reported]);
+    // A node before release 0.3 gives no view over the peer connection, though it is reachable.
+    let builds = app.node.node_reports();
+    for node in report.nodes.iter_mut().filter(|node| node.well && node.version.is_none()) {
+        node.version = builds.iter().find(|it| it.node.0 == node.id).map(|it| it.build.clone());
+        node.state = "up".to_owned();
+    }
+    report
 }
 
 async fn fetch_view(app: &HttpSharedState, node: &NodeView) -> EndpointStatusResult {

@@ -408,7 +408,7 @@ error_codes! {
     /// a node on an older release does not support this operation
     OldRelease = "old-release", 503, "A node runs an earlier release",
         advice: "upgrade all nodes; `steadfast node list` shows the version of each",
-        hint: "upgrade it; `steadfast node list` shows the version of each";
+        hint: "upgrade it: `steadfast node list` shows the version of each; if the upgrade is held open, `steadfast cluster finish-upgrade`";
     /// the write may or may not have taken effect
     OutcomeUnknown = "outcome-unknown", 504 | 500, "The write may or may not have taken effect",
         advice: "read the key back: see [outcomes](guarantees.md#outcomes-of-a-write)",

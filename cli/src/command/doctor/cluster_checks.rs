@@ -138,7 +138,9 @@ pub(super) fn check_reachability(facts: &ClusterFacts, found: &mut CheckFindings
     report_missing_diagnostics(facts, found);
     let (responding, all) = (facts.nodes.len(), facts.status.nodes.len());
     let links = responding * all.checked_sub(1)?;
-    Some(format!("{responding}/{all} nodes respond, {working}/{links} of their peer links work"))
+    // The links of a node that is down cannot be judged, and must not pass as fine.
+    let is_judged = facts.status.nodes.iter().all(|node| node.up);
+    is_judged.then(|| format!("{responding}/{all} nodes respond, {working}/{links} of their peer links work"))
 }
 
 fn report_missing_diagnostics(facts: &ClusterFacts, found: &mut CheckFindings) {

@@ -35,7 +35,7 @@ export function topKeysPage({ signal, status, me }, by) {
       ["Key", link, "wide"],
       ["Database", (it) => it.db ?? 0, "number extra"],
       ["Leader", (it) => `n${it.node}`, "extra"],
-      ["Size", (it) => size(it.bytes), "number"],
+      ["Memory", (it) => size(it.bytes), "number"],
       by === "uses" && ["Use", (it) => `${it.uses} of ${USES_MAX}`, "number"],
       ["Relative", (it) => bar([[it[by] / keys[0][by], "first"]]), "extra"],
     ];
