@@ -5,8 +5,8 @@ use std::time::Duration;
 use steadfast_codec::types::Key;
 
 /// Keys examined per step, during which nothing else is served.
-pub(crate) const KEYS_PER_STEP: usize = 2_048;
-pub(crate) const SCAN_PAUSE: Duration = Duration::from_millis(2);
+pub(crate) const KEYS_PER_STEP: usize = 4_096;
+pub(crate) const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// A node's cache statistics. Summed over all nodes they are the cluster's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
