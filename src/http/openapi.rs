@@ -444,7 +444,7 @@ fn membership_parameters() -> Value {
         },
         "after_ms": {
             "name": "after_ms", "in": "query", "description": "Only samples after this time, in Unix milliseconds.",
-            "schema": { "type": "integer", "minimum": 0, "maximum": i64::MAX },
+            "schema": { "type": "integer", "minimum": 0 },
         },
         "dev_action": {
             "name": "action", "in": "path", "required": true, "description": "What to do to the node's process.",
