@@ -54,7 +54,11 @@ def large_result():
 
 
 def chord_of_20():
-    expect(chord(square.s(n) for n in range(20))(total.s()).get(WAIT_S), sum(n * n for n in range(20)))
+    result = chord(square.s(n) for n in range(20))(total.s())
+    # The deadline is for one task, not for all in turn.
+    for part in result.parent.results:
+        part.get(WAIT_S)
+    expect(result.get(WAIT_S), sum(n * n for n in range(20)))
 
 
 def retries():
