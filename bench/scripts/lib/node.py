@@ -1,8 +1,8 @@
 """Clients of the nodes that nodes.sh starts."""
 
+import math
 import os
 import socket
-import statistics
 from http.client import HTTPConnection
 
 BASE_PORT = int(os.environ["BASE_PORT"])
@@ -22,8 +22,12 @@ def put(connection: HTTPConnection, target: str) -> bool:
 
 
 def percentiles(latencies_ms: list[float]) -> str:
-    cuts = statistics.quantiles(latencies_ms, n=100, method="inclusive")
-    return f"p50 {cuts[49]:.1f} ms, p99 {cuts[98]:.1f} ms, slowest {max(latencies_ms):.1f} ms"
+    """By nearest rank, so that a short run with a single request has them too."""
+    if not latencies_ms:
+        return "no requests"
+    ranked = sorted(latencies_ms)
+    p50, p99 = (ranked[math.ceil(len(ranked) * percent / 100) - 1] for percent in (50, 99))
+    return f"p50 {p50:.1f} ms, p99 {p99:.1f} ms, slowest {ranked[-1]:.1f} ms"
 
 
 class Redis:
