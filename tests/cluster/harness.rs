@@ -166,15 +166,19 @@ impl ProcessCluster {
     /// Reads a value linearizably, which must succeed in the end.
     #[track_caller]
     pub(crate) fn get(&self, node: usize, key: &str) -> Option<Vec<u8>> {
-        eventually("a read succeeds", || {
-            let response = self.client(node).send("GET", &format!("/v1/kv/{key}"), &[], b"").ok()?;
+        let read = || {
+            let sent = self.client(node).send("GET", &format!("/v1/kv/{key}"), &[], b"");
+            let response = sent.map_err(|error| format!("{error:?}"))?;
             match response.status {
-                200 => Some(Some(response.body)),
-                404 => Some(None),
-                503 => None,
+                200 => Ok(Some(response.body)),
+                404 => Ok(None),
+                503 => Err(response.text()),
                 status => panic!("{status}: {}", response.text()),
             }
-        })
+        };
+        let node = &self.nodes[node];
+        let read = block_until_ready(&[&node.server], PATIENCE, read);
+        read.unwrap_or_else(|why| panic!("{key} cannot be read at {}: {why:?}", node.data.display()))
     }
 
     /// Waits until all replicas of each shard have applied as much, and checks that they are equal.

@@ -9,6 +9,8 @@ use crate::process::{NodeProcess, PROGRAM};
 
 const TOKEN: &str = "not-easily-guessed-0123";
 const OTHER: &str = "another-secret-4567-890";
+/// The token file that no node reads. Nodes adopt changes of their own.
+const CLIENT_FILE: usize = 3;
 
 /// Three nodes, each started with the token of its own file.
 struct TokenProtectedCluster {
@@ -21,7 +23,7 @@ struct TokenProtectedCluster {
 fn start_with_tokens(tokens: [&str; 3]) -> TokenProtectedCluster {
     let turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
-    let files: Vec<_> = (1..=3).map(|n| root.path().join(format!("token{n}"))).collect();
+    let files: Vec<_> = (0..=CLIENT_FILE).map(|n| root.path().join(format!("token{n}"))).collect();
     let mut nodes: Vec<_> = (1..=3).map(|n| NodeProcess::new(root.path(), &format!("n{n}"), SMALL)).collect();
     for ((node, file), token) in nodes.iter_mut().zip(&files).zip(tokens) {
         std::fs::write(file, format!("{token}\n")).expect("a new file");
@@ -90,8 +92,8 @@ fn a_cluster_with_a_token_serves_only_callers_that_present_it() {
         assert_eq!(refused.status.code(), Some(5), "{look:?}: {refused:?}");
         assert!(lossy_text(&refused.stderr).contains("requires a token, and none was sent"), "{refused:?}");
     }
-    std::fs::write(&cluster.files[0], OTHER).expect("a file");
-    assert_eq!(cluster.run_cli(&["put", "k", "w"], Some(0)).status.code(), Some(5));
+    std::fs::write(&cluster.files[CLIENT_FILE], OTHER).expect("a file");
+    assert_eq!(cluster.run_cli(&["put", "k", "w"], Some(CLIENT_FILE)).status.code(), Some(5));
     for target in ["/v1/kv/k", "/v1/cluster", "/v1/routing", "/metrics", "/nothing"] {
         let response = cluster.nodes[0].client().send("GET", target, &[], b"").expect("an answer");
         assert_eq!((response.status, response.problem_code().as_str()), (401, "unauthorized"), "{target}");
@@ -142,8 +144,8 @@ fn jepsen_needs_the_token_of_a_protected_cluster() {
     let refused = run("without", "set", None);
     let said = lossy_text(&refused.stderr);
     assert!(refused.status.code() == Some(1) && said.contains("token"), "{refused:?}");
-    std::fs::write(&cluster.files[0], "two words").expect("it can be written");
-    let refused = run("malformed", "set", Some(0));
+    std::fs::write(&cluster.files[CLIENT_FILE], "two words").expect("it can be written");
+    let refused = run("malformed", "set", Some(CLIENT_FILE));
     let said = lossy_text(&refused.stderr);
     assert!(refused.status.code() == Some(2) && said.contains("holds no token"), "{refused:?}");
 }
@@ -176,7 +178,7 @@ fn users_can_log_in_at_every_node_and_without_a_majority() {
     let set = format!("user set ada --role shop --timeout 30s --show-curl --password-file {}", password.display());
     let mut said = cluster.assert_cli_exit(0, 0, &set);
     let token = cluster.assert_cli_exit(0, 0, "-q token create ada laptop --ttl 90d --timeout 30s");
-    std::fs::write(&cluster.files[1], &token).expect("a file");
+    std::fs::write(&cluster.files[CLIENT_FILE], &token).expect("a file");
     assert!(cluster.assert_cli_exit(9, 0, "role delete shop").contains("the user ada still has the role"));
     cluster.assert_cli_exit(0, 0, "put private hidden-value --timeout 30s");
 
@@ -189,9 +191,9 @@ fn users_can_log_in_at_every_node_and_without_a_majority() {
         });
         assert!(response.contains("NOPERM"), "{response}");
     }
-    cluster.assert_cli_exit(0, 1, "put shop/cart full --timeout 30s");
-    said += &cluster.assert_cli_exit(5, 1, "get private");
-    said += &cluster.assert_cli_exit(5, 1, "role set shop --admin");
+    cluster.assert_cli_exit(0, CLIENT_FILE, "put shop/cart full --timeout 30s");
+    said += &cluster.assert_cli_exit(5, CLIENT_FILE, "get private");
+    said += &cluster.assert_cli_exit(5, CLIENT_FILE, "role set shop --admin");
     let change = r#""event":"change","user":"default","source":"127.0.0.1","action":"PUT /v1/roles/shop"#;
     assert!(cluster.nodes.iter().any(|node| node.log_output().contains(change)));
     said.extend(cluster.nodes.iter().map(NodeProcess::log_output));
