@@ -47,7 +47,7 @@ pub struct LineOf<Items> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The key's database. Left out for 0.
-    #[serde(default, skip_serializing_if = "super::is_default_db")]
+    #[serde(default, skip_serializing_if = "super::is_zero")]
     pub db: u8,
     /// The value, where it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,6 +55,9 @@ pub struct LineOf<Items> {
     /// The base64url of the value, where it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
+    /// The flags that a memcached client has stored with the value. Left out for 0.
+    #[serde(default, skip_serializing_if = "super::is_zero")]
+    pub flags: u32,
     /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,

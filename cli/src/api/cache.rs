@@ -60,7 +60,7 @@ pub struct TopKey {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// Its database; 0 if missing.
-    #[serde(default, skip_serializing_if = "super::is_default_db")]
+    #[serde(default, skip_serializing_if = "super::is_zero")]
     pub db: u8,
     /// Size of the key and its value, in bytes.
     pub bytes: u64,

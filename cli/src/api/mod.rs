@@ -49,7 +49,6 @@ pub const DATABASES: u8 = 16;
 /// Longest value, in bytes. A server refuses shorter ones too: those over its `value_bytes_max`, 32 MiB by default.
 pub const VALUE_BYTES_MAX: usize = 256 << 20;
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_default_db(db: &u8) -> bool {
-    *db == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
