@@ -15,7 +15,7 @@ use crate::load::{KeyDistribution, LoadSpec, LoadStopCondition};
 use crate::report::{LoadReport, format_progress_line, page};
 use crate::target::{LoadEndpointsAndLeaders, LoadRoutingMode, load_tls_config};
 use crate::units::{self, format_with_commas};
-use crate::wire::{LoadProtocol, LoadRequestOptions};
+use crate::wire::{LoadProtocol, LoadRequestOptions, memcached};
 
 pub(crate) const HELP: &str = "\
 Measures a cluster's throughput and latency under load.
@@ -130,6 +130,7 @@ impl LoadFlags {
             (LoadProtocol::Etcd | LoadProtocol::EtcdGrpc, _) => &["127.0.0.1:2379"],
             (LoadProtocol::Redis, LoadRoutingMode::Any) => &["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"],
             (LoadProtocol::Redis, LoadRoutingMode::Leader) => &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"],
+            (LoadProtocol::Memcached, _) => &["127.0.0.1:7701", "127.0.0.1:7702", "127.0.0.1:7703"],
         };
         let (ca, cert) = (globals.ca.as_deref(), globals.cert.as_deref());
         let wants_tls = ca.or(cert).is_some()
@@ -175,6 +176,9 @@ impl LoadFlags {
         if self.ttl.is_some() && self.protocol.is_etcd() {
             let what = "--ttl is not supported for etcd, which uses leases";
             return Err(BenchError::usage(what, "omit it"));
+        }
+        if self.protocol == LoadProtocol::Memcached && self.ttl.is_some_and(|ttl| memcached::TTL_MAX < ttl) {
+            return Err(BenchError::usage("with --protocol memcached, --ttl is at most 30 days", "shorten it"));
         }
         if 0 < self.wait && self.protocol != LoadProtocol::Redis {
             let what = "--wait applies only to --protocol redis; others respond once a write is durable";

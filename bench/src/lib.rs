@@ -1,4 +1,4 @@
-//! `steadfast bench`: a load generator for this cluster, etcd and Redis, and a comparison of them.
+//! `steadfast bench`: a load generator for this cluster, etcd, Redis and memcached, and a comparison of them.
 //!
 //! It is a black-box tool: it links no server code and uses only public protocols.
 //!

@@ -265,7 +265,7 @@ impl LoadEndpointsAndLeaders {
 }
 
 fn unresponsive_error(who: &str, why: &str) -> BenchError {
-    let wants_token = ["401", "NOAUTH", "WRONGPASS"].iter().any(|word| why.contains(word));
+    let wants_token = ["401", "NOAUTH", "WRONGPASS", "authenticat"].iter().any(|word| why.contains(word));
     let next = if wants_token {
         "pass the cluster token with --token-file FILE"
     } else if ["tls-required", "TLS", "certificate"].iter().any(|word| why.contains(word)) {
@@ -290,6 +290,7 @@ fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &LoadRequestOptions) -> Re
             Ok(vec![(0..=slot::COUNT - 1, fetch_etcd_leader(endpoints, token)?)])
         }
         LoadProtocol::Redis => fetch_redis_leaders(endpoints, token),
+        LoadProtocol::Memcached => Err("the memcached protocol has no redirects".to_owned()),
     }
 }
 

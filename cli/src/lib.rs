@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Each layer uses only those below it. The server uses `api` too, so that the two ends cannot
-//! disagree. Beside them, for the tools: `launch` runs servers on this machine, and `html` draws
-//! reports.
+//! disagree. Beside them, for the tools: `launch` runs servers on this machine, `html` draws
+//! reports, and `memcached_text` parses memcached's replies.
 
 #[warn(missing_docs)]
 pub mod api;
@@ -22,5 +22,7 @@ pub mod exit;
 pub mod html;
 #[cfg(feature = "commands")]
 pub mod launch;
+#[cfg(feature = "commands")]
+pub mod memcached_text;
 #[cfg(feature = "commands")]
 pub mod output;

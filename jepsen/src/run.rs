@@ -312,6 +312,7 @@ fn client_machines(env: &TestEnvironment, founded: u32) -> Vec<JepsenNodeEndpoin
         let id = node.config.id;
         let mut machine = JepsenNodeEndpoints::new((id <= founded).then_some(id), node.http_endpoint());
         machine.redis = node.config.redis;
+        machine.memcached = node.config.memcached;
         machine
     };
     env.nodes.iter().map(machine).collect()

@@ -25,6 +25,8 @@ class App:
     program: str
     # Runs beside the program.
     worker: str = ""
+    # `redis` or `memcached`.
+    protocol: str = "redis"
 
     def version(self) -> str:
         package = self.packages.split()[0]
@@ -42,11 +44,21 @@ APPS = {app.name: app for app in [
     App("sidekiq", "apt", "ruby-sidekiq", "ruby sidekiq_app.rb", "sidekiq --require ./sidekiq_app.rb"),
     App("bullmq", "npm", "bullmq ioredis", "node bullmq_app.js", "node bullmq_app.js work"),
     App("laravel", "apt", "php-laravel-framework php-cli php-redis", "php laravel_app.php"),
-    App("django", "pip", "django redis", "python django_app.py"),
+    App("django", "pip", "django redis", "python django_app.py redis.RedisCache"),
     App("cacheops", "pip", "django-cacheops", "python cacheops_app.py"),
     App("flask-limiter", "pip", "flask-limiter redis", "python flask_limiter_app.py"),
     App("redis-py-cache", "pip", "redis", "python redis_py_cache.py"),
     App("node-redis-cache", "npm", "redis", "node node_redis_cache.js"),
+    App("memccapable", "apt", "libmemcached-tools", "python3 memccapable_app.py", protocol="memcached"),
+    App("pymemcache", "pip", "pymemcache pytest", "python pymemcache_app.py", protocol="memcached"),
+    App("pymemcache-pool", "pip", "pymemcache", "python memcached_pool_app.py client", protocol="memcached"),
+    App("twemproxy", "apt", "nutcracker python3-pymemcache", "/usr/bin/python3 memcached_pool_app.py twemproxy",
+        protocol="memcached"),
+    App("django-pymemcache", "pip", "django pymemcache", "python django_app.py memcached.PyMemcacheCache",
+        protocol="memcached"),
+    App("django-pylibmc", "pip", "django pylibmc", "python django_app.py memcached.PyLibMCCache", protocol="memcached"),
+    App("rails-dalli", "apt", "ruby-dalli ruby-activesupport", "ruby rails_cache_app.rb", protocol="memcached"),
+    App("php-sessions", "apt", "php-memcached php-cli", "php php_sessions_app.php", protocol="memcached"),
 ]}
 
 

@@ -17,7 +17,7 @@ def call(port: int, command: str) -> None:
     with socket.create_connection((HOST, port), timeout=30) as connection:
         connection.sendall(f"{command}\r\n".encode())
         reply = connection.makefile().readline()
-    if not reply.startswith("+"):
+    if not reply.startswith(("+", "OK")):
         raise ConnectionError(f"{command} on port {port}: {reply!r}")
 
 
@@ -56,17 +56,37 @@ class Redis:
         self.process.wait()
 
 
+class Memcached:
+    def __init__(self, folder: Path, port: int):
+        self.log, self.port = folder / "memcached.log", port
+        self.name = subprocess.check_output(["memcached", "--version"], text=True).strip()
+
+    def __enter__(self) -> "Memcached":
+        require_free(self.port)
+        with open(self.log, "w") as log:
+            # Only root needs to name a user.
+            command = ["memcached", "--listen", HOST, "--port", str(self.port), "--udp-port", "0", "--user", "root"]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+        await_port(self.port, self.process, self.log)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
 class Cluster:
     """Nodes 1 to `nodes`, with default settings."""
 
-    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int):
+    def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int, memcached: bool = False):
+        self.port_names = ["http", "peer", "redis"] + ["memcached"] * memcached
         self.binary, self.folder, self.base_port, self.shards = binary, folder, base_port, shards
         self.ids = range(1, nodes + 1)
         self.redis_ports = [self.ports(node)["redis"] for node in self.ids]
         self.processes: dict[int, subprocess.Popen] = {}
 
     def ports(self, node: int) -> dict[str, int]:
-        return {name: self.base_port + 10 * i + node for i, name in enumerate(["http", "peer", "redis"])}
+        return {name: self.base_port + 10 * i + node for i, name in enumerate(self.port_names)}
 
     def __enter__(self) -> "Cluster":
         try:

@@ -27,6 +27,7 @@ fn bench_succeeds_over_each_protocol_and_route() {
         ("http --route leader", 0),
         ("redis --route any --depth 8", 200),
         ("redis --route leader --zipf 0.99", 300),
+        ("memcached --depth 8", 400),
     ] {
         let node = |n| format!("127.0.0.1:{}", dev.base_port + ports + n);
         let nodes = [1, 2, 3].map(node).join(",");

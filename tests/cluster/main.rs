@@ -16,6 +16,7 @@
 //!   refused      bad JSON, and what every route refuses
 //!   data         counting, transactions, many keys at once
 //!   bulk         exports and imports
+//!   memcached_import   imports from a real memcached
 //!   waits        reads that wait for a change, or for a replica
 //!   sessions     locks and fences over HTTP, and commands that run under them
 //!   jepsen       the harness that injects faults, from its command line
@@ -67,6 +68,7 @@ mod jepsen;
 mod leaders;
 mod load;
 mod membership;
+mod memcached_import;
 mod peers;
 mod pressure;
 mod process;

@@ -44,6 +44,7 @@ pub(crate) enum BenchProtocolFamily {
     /// Our HTTP API, and the gRPC API of etcd.
     Http,
     Redis,
+    Memcached,
 }
 
 const HTTP: BenchmarkCase = BenchmarkCase {
@@ -62,6 +63,8 @@ const HTTP: BenchmarkCase = BenchmarkCase {
 };
 const LOCK: BenchmarkCase = BenchmarkCase { locks: Some(LockContention::None), ..HTTP };
 const REDIS: BenchmarkCase = BenchmarkCase { family: BenchProtocolFamily::Redis, ..HTTP };
+const MEMCACHED: BenchmarkCase =
+    BenchmarkCase { family: BenchProtocolFamily::Memcached, route: LoadRoutingMode::Any, ..HTTP };
 const HSET: BenchmarkCase = BenchmarkCase { command: Some(&["HSET", "KEY", "field", "VALUE"]), ..REDIS };
 const LPUSH: BenchmarkCase = BenchmarkCase { command: Some(&["LPUSH", "KEY", "VALUE"]), ..REDIS };
 const SADD: BenchmarkCase = BenchmarkCase { command: Some(&["SADD", "KEY", "VALUE"]), ..REDIS };
@@ -70,7 +73,7 @@ const EVAL: BenchmarkCase =
     BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
 /// In the order in which they are measured.
-pub(crate) const CASES: [BenchmarkCase; 27] = [
+pub(crate) const CASES: [BenchmarkCase; 31] = [
     BenchmarkCase { name: "http-put", description: "writes, 64 clients, each key at its leader", ..HTTP },
     BenchmarkCase {
         name: "http-put-half",
@@ -141,6 +144,21 @@ pub(crate) const CASES: [BenchmarkCase; 27] = [
     BenchmarkCase { name: "redis-zadd-16", description: "the same, 16 at a time", pipeline_depth: 16, ..ZADD },
     BenchmarkCase { name: "redis-eval", description: "EVAL of a token bucket in ten lines, 64 clients", ..EVAL },
     BenchmarkCase { name: "redis-eval-16", description: "the same, 16 at a time", pipeline_depth: 16, ..EVAL },
+    BenchmarkCase { name: "mc-set", description: "memcached's set, 64 clients, spread over all servers", ..MEMCACHED },
+    BenchmarkCase { name: "mc-set-16", description: "the same, 16 at a time", pipeline_depth: 16, ..MEMCACHED },
+    BenchmarkCase {
+        name: "mc-get",
+        description: "memcached's get, 64 clients, spread over all servers",
+        read_ratio: 1.0,
+        ..MEMCACHED
+    },
+    BenchmarkCase {
+        name: "mc-get-16",
+        description: "the same, 16 at a time",
+        read_ratio: 1.0,
+        pipeline_depth: 16,
+        ..MEMCACHED
+    },
 ];
 
 impl BenchmarkCase {
@@ -152,6 +170,7 @@ impl BenchmarkCase {
             // Writes are compared with durable Redis, reads with Redis alone, and a mix with both.
             BenchedSystemKind::Redis => self.family == BenchProtocolFamily::Redis && self.read_ratio < 1.0,
             BenchedSystemKind::RedisStandalone => self.family == BenchProtocolFamily::Redis && 0.0 < self.read_ratio,
+            BenchedSystemKind::Memcached => self.family == BenchProtocolFamily::Memcached,
         }
     }
 
@@ -159,6 +178,7 @@ impl BenchmarkCase {
         match self.family {
             BenchProtocolFamily::Http => &[LoadProtocol::Http, LoadProtocol::EtcdGrpc],
             BenchProtocolFamily::Redis => &[LoadProtocol::Redis],
+            BenchProtocolFamily::Memcached => &[LoadProtocol::Memcached],
         }
     }
 }
@@ -171,6 +191,8 @@ pub(crate) fn select_cases(only: &[String], kinds: &[BenchedSystemKind]) -> Resu
     }
     let players = |case: &BenchmarkCase| kinds.iter().filter(|kind| case.supports_server(**kind)).count();
     let is_chosen = |case: &&BenchmarkCase| match only {
+        // Another build of steadfast may have no memcached port.
+        [] if case.family == BenchProtocolFamily::Memcached => kinds.contains(&BenchedSystemKind::Memcached),
         [] => kinds.len().min(2) <= players(case),
         only => only.iter().any(|name| name == case.name) && 0 < players(case),
     };
@@ -208,7 +230,11 @@ mod tests {
         )
         .expect("some");
         assert!(redis.len() == 16 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
-        assert_eq!(selected_case_names(&[], &[BenchedSystemKind::Steadfast]).map(|all| all.len()), Ok(CASES.len()));
+        assert_eq!(selected_case_names(&[], &[BenchedSystemKind::Steadfast]).map(|all| all.len()), Ok(CASES.len() - 4));
+        assert_eq!(
+            selected_case_names(&[], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Memcached]),
+            Ok(vec!["mc-set", "mc-set-16", "mc-get", "mc-get-16"])
+        );
         assert_eq!(
             selected_case_names(&["http-get"], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Bare]),
             Ok(vec!["http-get"])

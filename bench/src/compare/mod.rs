@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use self::case::BenchmarkCase;
+use self::case::{BenchProtocolFamily, BenchmarkCase};
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
 use crate::machine::ProcessUsage;
@@ -38,11 +38,12 @@ steadfast cluster always runs first. Name it to change its settings: shards, nod
 binary, tls (true), eviction (a policy), or any settings file key of `steadfast start`, such as
 steadfast:heartbeat_ms=200.
 
-  etcd    three members, over gRPC
-  valkey  for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
-          pipeline; for reads, a single server without persistence
-  redis   the same with redis-server
-  bare    a minimal HTTP server over a map (examples/bare.rs), to show the cost of HTTP alone
+  etcd       three members, over gRPC
+  valkey     for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
+             pipeline; for reads, a single server without persistence
+  redis      the same with redis-server
+  memcached  a single server; steadfast's memcached port is also compared with its Redis port
+  bare       a minimal HTTP server over a map (examples/bare.rs), to show the cost of HTTP alone
 
 The servers and the load generator share the same CPUs, so compare ratios, not absolute rates.
 CPU/req sums all servers. On a machine each, the limit would be the busiest one.";
@@ -58,7 +59,7 @@ const PREFILL_CLIENTS: usize = 64;
 /// The flags of `steadfast bench compare`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BenchCompareFlags {
-    /// Server to compare with: etcd, valkey, redis, bare, or steadfast with settings; repeatable
+    /// Server to compare with: etcd, valkey, redis, memcached, bare, or steadfast with settings; repeatable
     #[arg(long = "with", value_name = "SERVERS")]
     with: Vec<BenchServerSpec>,
 
@@ -106,6 +107,9 @@ pub(crate) struct ComparisonRow {
     pub(crate) servers: String,
     #[serde(skip)]
     fleet: usize,
+    /// Whether it does the work of a memcached load through the Redis port.
+    #[serde(skip)]
+    is_over_redis: bool,
     /// Whether it is compared with the later rows of its load.
     #[serde(skip)]
     is_steadfast: bool,
@@ -188,6 +192,7 @@ impl BenchCompareFlags {
         // Naming the same servers twice shows the measurement noise.
         let names: Vec<_> = specs.iter().map(|spec| spec.name.clone()).collect();
         for (at, spec) in specs.iter_mut().enumerate() {
+            spec.has_memcached_port = cases.iter().any(|case| case.family == BenchProtocolFamily::Memcached);
             let same = names[..at].iter().filter(|name| **name == spec.name).count();
             if 0 < same {
                 spec.name += &format!(" #{}", same + 1);
@@ -234,13 +239,23 @@ impl BenchComparisonSession<'_> {
         }
         for case in &self.cases {
             let players = (0..self.fleets.len()).filter(|it| case.supports_server(self.fleets[*it].kind));
-            self.rows.extend(players.map(|fleet| ComparisonRow {
+            let rows = players.map(|fleet| ComparisonRow {
                 load: case.name,
                 servers: self.fleets[fleet].name.clone(),
                 fleet,
+                is_over_redis: false,
                 is_steadfast: self.fleets[fleet].kind == BenchedSystemKind::Steadfast,
                 rounds: Vec::new(),
-            }));
+            });
+            let rows: Vec<_> = rows.collect();
+            let ours = rows.iter().filter(|row| row.is_steadfast && case.family == BenchProtocolFamily::Memcached);
+            let over_redis = ours.map(|row| ComparisonRow {
+                servers: format!("{} over Redis", row.servers),
+                is_over_redis: true,
+                is_steadfast: false,
+                ..row.clone()
+            });
+            self.rows.extend(rows.iter().cloned().chain(over_redis));
         }
         Ok(())
     }
@@ -261,7 +276,8 @@ impl BenchComparisonSession<'_> {
             if self.site.stop.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            let measured = self.measure(case, self.rows[row].fleet)?;
+            let family = if self.rows[row].is_over_redis { BenchProtocolFamily::Redis } else { case.family };
+            let measured = self.measure(&BenchmarkCase { family, ..*case }, self.rows[row].fleet)?;
             if self.site.stop.load(Ordering::Relaxed) {
                 return Ok(());
             }
@@ -467,6 +483,7 @@ mod tests {
             load: "http-put",
             servers: servers.to_owned(),
             fleet: 0,
+            is_over_redis: false,
             is_steadfast: servers == "steadfast",
             rounds,
         };

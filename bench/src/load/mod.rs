@@ -140,9 +140,9 @@ impl LoadSpec {
         stop: &AtomicBool,
     ) -> Result<LoadResult, BenchError> {
         let count = range.end - range.start;
-        let is_redis = self.options.protocol == LoadProtocol::Redis;
+        let pipelines = matches!(self.options.protocol, LoadProtocol::Redis | LoadProtocol::Memcached);
         let once = Self {
-            pipeline_depth: if is_redis { self.pipeline_depth.max(FILL_DEPTH) } else { self.pipeline_depth },
+            pipeline_depth: if pipelines { self.pipeline_depth.max(FILL_DEPTH) } else { self.pipeline_depth },
             distribution: KeyDistribution::Once(range),
             read_ratio: 0.0,
             rate: None,

@@ -226,6 +226,7 @@ impl ReportedLoadParameters {
             LoadProtocol::Etcd => "etcd's JSON gateway",
             LoadProtocol::EtcdGrpc => "etcd's gRPC API",
             LoadProtocol::Redis => "the Redis protocol",
+            LoadProtocol::Memcached => "the memcached protocol",
         };
         let route = if self.route == LoadRoutingMode::Leader { ", each key at its leader" } else { "" };
         let pace = match self.rate {

@@ -65,7 +65,10 @@ impl BenchServerFleet {
         let name = match self.kind {
             BenchedSystemKind::Steadfast => "steadfast_log_syncs_total",
             BenchedSystemKind::Etcd => "etcd_disk_wal_fsync_duration_seconds_count",
-            BenchedSystemKind::Redis | BenchedSystemKind::RedisStandalone | BenchedSystemKind::Bare => return None,
+            BenchedSystemKind::Redis
+            | BenchedSystemKind::RedisStandalone
+            | BenchedSystemKind::Memcached
+            | BenchedSystemKind::Bare => return None,
         };
         let metrics = self.listeners.first()?.endpoints.iter().map(|endpoint| {
             let text = String::from_utf8(endpoint.http_request("/metrics", None, "").ok()?).ok()?;

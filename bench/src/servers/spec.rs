@@ -11,6 +11,8 @@ pub(crate) enum BenchedSystemKind {
     Redis,
     /// One server without persistence.
     RedisStandalone,
+    /// One memcached.
+    Memcached,
     /// `examples/bare.rs`: HTTP and a map, and nothing else.
     Bare,
 }
@@ -25,6 +27,8 @@ pub(crate) struct BenchServerSpec {
     pub(crate) nodes: u16,
     /// Whether clients and nodes speak TLS.
     pub(crate) tls: bool,
+    /// Whether nodes open a memcached port, which older releases lack.
+    pub(crate) has_memcached_port: bool,
     pub(crate) eviction: Option<String>,
     /// Further settings, as environment variables.
     pub(crate) settings: Vec<(String, String)>,
@@ -39,8 +43,9 @@ impl FromStr for BenchServerSpec {
             "steadfast" => BenchedSystemKind::Steadfast,
             "etcd" => BenchedSystemKind::Etcd,
             "redis" | "valkey" => BenchedSystemKind::Redis,
+            "memcached" => BenchedSystemKind::Memcached,
             "bare" => BenchedSystemKind::Bare,
-            _ => return Err("it must be steadfast, etcd, valkey, redis or bare".to_owned()),
+            _ => return Err("it must be steadfast, etcd, valkey, redis, memcached or bare".to_owned()),
         };
         let mut spec = Self {
             name: text.to_owned(),
@@ -49,6 +54,7 @@ impl FromStr for BenchServerSpec {
             shards: 6,
             nodes: 3,
             tls: false,
+            has_memcached_port: false,
             eviction: None,
             settings: Vec::new(),
         };

@@ -1,7 +1,7 @@
 //! Starts each kind of server as its documentation recommends, on loopback, with a write durable on
 //! two of three nodes before it is acknowledged.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 
 use steadfast_cli::api::routing::Routing;
@@ -26,6 +26,7 @@ pub(crate) fn start_server_group(
         BenchedSystemKind::Etcd => start_etcd(spec, site),
         BenchedSystemKind::Redis => start_redis(spec, site, 2),
         BenchedSystemKind::RedisStandalone => start_redis(spec, site, 0),
+        BenchedSystemKind::Memcached => start_memcached(spec, site),
         BenchedSystemKind::Bare => start_bare_server(spec, site),
     }?;
     Ok(BenchServerFleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
@@ -36,9 +37,9 @@ type StartServersResult = Result<(Vec<BenchServerProcess>, Vec<FleetProtocolEndp
 /// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
 fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
     let program = find_program(spec, "steadfast", "build it, or set its path with --with steadfast:binary=PATH")?;
-    let addresses = free_addresses(4 * spec.nodes)?;
+    let addresses = free_addresses(5 * spec.nodes)?;
     let nth = |kind: usize| &addresses[kind * usize::from(spec.nodes)..][..spec.nodes.into()];
-    let [http, peer, redis, cluster] = [0, 1, 2, 3].map(nth);
+    let [http, peer, redis, cluster, memcached] = [0, 1, 2, 3, 4].map(nth);
     let certs = site.server_dir(&spec.name).display().to_string();
     let (ca, mut settings) = (format!("{certs}/ca.pem"), spec.settings.clone());
     let mut connect = vec!["--endpoint".to_owned(), format!("http://{}", http[0])];
@@ -63,6 +64,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
         // As variables, so a wrapper script can drop those that an older release does not know.
         command.env("STEADFAST_REDIS", redis[node].to_string());
         command.env("STEADFAST_REDIS_CLUSTER", cluster[node].to_string());
+        command.envs(spec.has_memcached_port.then(|| ("STEADFAST_MEMCACHED", memcached[node].to_string())));
         command.env("STEADFAST_THREADS", threads.to_string()).envs(settings.clone());
         servers.push(BenchServerProcess::start(name, command, &folder)?);
     }
@@ -85,6 +87,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
         listener(LoadProtocol::Http, None, endpoints),
         listener(LoadProtocol::Redis, Some(LoadRoutingMode::Any), resolve(redis)?),
         listener(LoadProtocol::Redis, Some(LoadRoutingMode::Leader), resolve(cluster)?),
+        listener(LoadProtocol::Memcached, None, resolve(memcached)?),
     ];
     Ok((servers, listeners))
 }
@@ -164,6 +167,20 @@ fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u
         if online == usize::from(replicas) { Ok(()) } else { Err(format!("{online} are")) }
     })?;
     Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::Redis, route: None, endpoints }]))
+}
+
+fn start_memcached(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
+    let program = find_program(spec, "memcached", "install it: apt install memcached")?;
+    let (addresses, mut command) = (free_addresses(1)?, die_with_parent_command(&program));
+    command.args(["--listen", "127.0.0.1", "--udp-port", "0", "--port", &addresses[0].port().to_string()]);
+    // Only root needs to name a user. Memory is taken as it is used, and an eviction would fail a read.
+    command.args(["--user", "root", "--memory-limit", "65536"]);
+    let mut servers = vec![BenchServerProcess::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
+    site.wait_until(&mut servers, "memcached should listen", || {
+        TcpStream::connect(addresses[0]).map(drop).map_err(|error| error.to_string())
+    })?;
+    let endpoints = parse_endpoints(&addresses)?;
+    Ok((servers, vec![FleetProtocolEndpoints { protocol: LoadProtocol::Memcached, route: None, endpoints }]))
 }
 
 fn start_bare_server(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {

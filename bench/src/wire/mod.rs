@@ -5,6 +5,7 @@
 //!   etcd        the JSON gateway of etcd: /v3/kv/put and /v3/kv/range
 //!   etcd_grpc   the same calls over gRPC
 //!   redis       SET and GET, and WAIT behind writes if asked
+//!   memcached   set and get, in the text protocol
 //! ```
 //!
 //! A request is copied from a template, then its key and the start of its value are overwritten. A
@@ -14,11 +15,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_cli::memcached_text::encode_login;
+
 use crate::keys::{self, KEY_DIGITS, KeyDigits};
 
 pub(crate) mod etcd;
 pub(crate) mod etcd_grpc;
 pub(crate) mod http;
+pub(crate) mod memcached;
 pub(crate) mod redis;
 
 const RESPONSE_OVERHEAD_BYTES_MAX: usize = 1 << 20;
@@ -35,6 +39,8 @@ pub(crate) enum LoadProtocol {
     EtcdGrpc,
     /// The Redis protocol, for steadfast, Redis or any compatible server
     Redis,
+    /// The text protocol of memcached, for steadfast or memcached
+    Memcached,
 }
 
 #[derive(Clone, Debug)]
@@ -144,10 +150,15 @@ impl LoadRequestCodec {
             LoadProtocol::Http => http::put_and_get_templates(host, shape, &value.encoded),
             LoadProtocol::Etcd | LoadProtocol::EtcdGrpc => etcd::put_and_get_templates(host, token, &value.encoded),
             LoadProtocol::Redis => redis::set_and_get_templates(shape.ttl, &value.encoded),
+            LoadProtocol::Memcached => memcached::set_and_get_templates(shape.ttl, &value.encoded),
         };
         let put = shape.command.map_or(put, |words| redis::command_template(words, &value.encoded));
         let speaks_redis = shape.protocol == LoadProtocol::Redis;
-        let greeting = token.filter(|_| speaks_redis).map(redis::encode_auth).unwrap_or_default();
+        let greeting = match (shape.protocol, token) {
+            (LoadProtocol::Redis, Some(token)) => redis::encode_auth(token),
+            (LoadProtocol::Memcached, Some(token)) => encode_login(memcached::USER, token),
+            _ => Vec::new(),
+        };
         let waits = speaks_redis && 0 < shape.replicas;
         let wait = if waits { redis::encode_wait(shape.replicas, shape.timeout) } else { Vec::new() };
         let replicas = u64::from(shape.replicas);
@@ -197,6 +208,7 @@ impl LoadRequestCodec {
             LoadProtocol::Http => http::check_response(bytes, asked, is_value),
             LoadProtocol::Etcd | LoadProtocol::EtcdGrpc => etcd::check_response(bytes, asked, is_value),
             LoadProtocol::Redis => redis::check_reply(bytes, asked, self),
+            LoadProtocol::Memcached => memcached::check_reply(bytes, asked, is_value),
         }?;
         if response.is_none() && self.value.encoded.len() + RESPONSE_OVERHEAD_BYTES_MAX < bytes.len() {
             return Err(MalformedResponse("an oversized response".to_owned()));
@@ -246,7 +258,8 @@ mod tests {
     use super::*;
     use crate::keys::key_digits;
 
-    const ALL: [LoadProtocol; 3] = [LoadProtocol::Http, LoadProtocol::Etcd, LoadProtocol::Redis];
+    const ALL: [LoadProtocol; 4] =
+        [LoadProtocol::Http, LoadProtocol::Etcd, LoadProtocol::Redis, LoadProtocol::Memcached];
 
     fn test_codec(protocol: LoadProtocol, value_bytes: usize) -> LoadRequestCodec {
         let timeout = Duration::from_secs(1);
@@ -290,6 +303,8 @@ mod tests {
             }
             (LoadProtocol::Redis, Some(value)) => format!("${}\r\n{value}\r\n", value.len()),
             (LoadProtocol::Redis, None) => "$-1\r\n".to_owned(),
+            (LoadProtocol::Memcached, Some(value)) => format!("VALUE k 0 {}\r\n{value}\r\nEND\r\n", value.len()),
+            (LoadProtocol::Memcached, None) => "END\r\n".to_owned(),
         }
     }
 
@@ -354,6 +369,9 @@ mod tests {
         assert!(set.starts_with("*5\r\n") && set.ends_with("\r\n$2\r\nPX\r\n$5\r\n60000\r\n"), "{set}");
         assert_eq!(redis.greeting, b"*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n");
         assert!(redis.wait.is_empty());
+        let memcached = LoadRequestCodec::new(&shape(LoadProtocol::Memcached), "h:1");
+        assert_eq!(encoded_request(&memcached, 1, true), "set bench:0000000001 0 60 1\r\n0\r\n");
+        assert_eq!(memcached.greeting, b"set login 0 -1 14\r\ndefault secret\r\n");
     }
 
     #[test]
@@ -422,6 +440,7 @@ mod tests {
         let moved = "-MOVED 5 127.0.0.1:7602\r\n";
         assert_eq!(kind(LoadProtocol::Redis, moved, read), said("MOVED", "MOVED 5 127.0.0.1:7602"));
         assert_eq!(kind(LoadProtocol::Redis, ":0\r\n", ExpectedLoadResponseKind::Wait).0, "too few replicas");
+        assert_eq!(kind(LoadProtocol::Memcached, "SERVER_ERROR TRYAGAIN x\r\n", read).0, "SERVER_ERROR TRYAGAIN");
         assert_eq!(kind(LoadProtocol::Redis, "+OK\r\n", read).0, "an unexpected reply");
         assert_eq!(
             kind(LoadProtocol::Etcd, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", read).0,
@@ -449,7 +468,7 @@ mod tests {
                 }
             }
             assert!(
-                wire.check_response(b"GET / HTTP/1.1\r\n", ExpectedLoadResponseKind::Write).is_err(),
+                wire.check_response(b"SSH-2.0-OpenSSH\r\n", ExpectedLoadResponseKind::Write).is_err(),
                 "{protocol:?}"
             );
         }

@@ -48,8 +48,8 @@ pub struct JepsenRunCliArgs {
     #[arg(long, value_name = "NAME", default_value = "register")]
     workload: WorkloadKind,
 
-    /// Client protocol; redis also supports `register`, `cas`, `counter`, `set` and `bank` [default: http;
-    /// redis for `append`, `queue` and `txn`]
+    /// Client protocol; redis also supports `register`, `cas`, `counter`, `set` and `bank`, and memcached the
+    /// first three [default: http; redis for `append`, `queue` and `txn`]
     #[arg(long, value_name = "NAME")]
     protocol: Option<WorkloadProtocol>,
 
@@ -143,13 +143,15 @@ impl JepsenRunCliArgs {
         if let Some(why) = self.workload.why_unsupported(protocol) {
             let with = match protocol {
                 WorkloadProtocol::Redis => "--protocol redis",
+                WorkloadProtocol::Memcached => "--protocol memcached",
                 WorkloadProtocol::Http if ours => "--protocol http",
                 WorkloadProtocol::Http => "--endpoint",
             };
             return Err(format!("{with} --workload {}: {why}", self.workload.name()));
         }
-        if !ours && protocol == WorkloadProtocol::Redis {
-            return Err("--protocol redis: with --endpoint clients speak HTTP".to_owned());
+        if !ours && protocol != WorkloadProtocol::Http {
+            let name = format!("{protocol:?}").to_lowercase();
+            return Err(format!("--protocol {name}: with --endpoint clients speak HTTP"));
         }
         let given_or_generated_schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
         if let Some((given_or_generated_schedule, path)) =

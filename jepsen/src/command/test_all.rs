@@ -262,12 +262,18 @@ impl JepsenScenario {
         Self { protocol: WorkloadProtocol::Redis, ..self }
     }
 
+    fn over_memcached(self) -> Self {
+        Self { protocol: WorkloadProtocol::Memcached, ..self }
+    }
+
     /// Also used as the name of its folder.
     fn name(&self) -> String {
         let mut name = self.workload.name().to_owned();
-        if self.protocol == WorkloadProtocol::Redis {
-            name += "-redis";
-        }
+        name += match self.protocol {
+            WorkloadProtocol::Http => "",
+            WorkloadProtocol::Redis => "-redis",
+            WorkloadProtocol::Memcached => "-memcached",
+        };
         for nemesis in &self.nemeses {
             name = name + "-" + nemesis.name();
         }
@@ -289,6 +295,7 @@ impl JepsenSuiteProfile {
                 JepsenScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
                 JepsenScenario::new(WorkloadKind::Cas, &[BitFlip], 6).over_redis(),
+                JepsenScenario::new(WorkloadKind::Cas, &[Kill], 6).over_memcached(),
                 JepsenScenario::new(WorkloadKind::Counter, &[Truncate], 6),
                 JepsenScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
                 JepsenScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
@@ -319,6 +326,9 @@ impl JepsenSuiteProfile {
                         && workload.why_unsupported(WorkloadProtocol::Redis).is_none()
                     {
                         cells.push(JepsenScenario::new(workload, &[Kill, Partition, Pause], 60).over_redis());
+                    }
+                    if workload.why_unsupported(WorkloadProtocol::Memcached).is_none() {
+                        cells.push(JepsenScenario::new(workload, &[Kill, Partition, Pause], 60).over_memcached());
                     }
                     cells.push(JepsenScenario::failover(workload, 60));
                     cells.push(JepsenScenario::new(workload, &[Membership, Kill, Partition], 90));

@@ -44,9 +44,10 @@ use system::{
 /// The ports of a node that has an address of its own.
 const HTTP_PORT: u16 = 7301;
 const PEER_PORT: u16 = 7401;
-/// The offset from the HTTP port to the Redis ports, the same on all nodes.
+/// The offset from the HTTP port to the Redis and memcached ports, the same on all nodes.
 const REDIS_PORT_OFFSET: u16 = 200;
 const REDIS_CLUSTER_PORT_OFFSET: u16 = 300;
+const MEMCACHED_PORT_OFFSET: u16 = 400;
 pub(crate) const NETNS_REQUIRED_TOOLS: [RequiredHostProgram; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
 
 /// Where nodes live.
@@ -162,6 +163,7 @@ impl TestEnvironment {
                     peer: (address, PEER_PORT).into(),
                     advertise_peer: (address, PEER_PORT).into(),
                     redis: plan.redis_ports_for((address, HTTP_PORT).into()),
+                    memcached: plan.memcached_port_for((address, HTTP_PORT).into()),
                     data: disk.mount_point.join("data"),
                     command_prefix: vec![NSENTER.find_path()?.into(), space.into()],
                     program: plan.program.clone(),
@@ -191,6 +193,7 @@ impl TestEnvironment {
                     peer,
                     advertise_peer,
                     redis: plan.redis_ports_for(http),
+                    memcached: plan.memcached_port_for(http),
                     data: plan.folder.join(format!("n{id}")),
                     command_prefix: Vec::new(),
                     program: plan.program.clone(),
@@ -303,6 +306,10 @@ impl JepsenEnvironmentSpec {
         let at = |distance| SocketAddr::new(http.ip(), http.port() + distance);
         let ports = RedisPlainAndClusterAddrs { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
         (self.protocol == WorkloadProtocol::Redis).then_some(ports)
+    }
+
+    fn memcached_port_for(&self, http: SocketAddr) -> Option<SocketAddr> {
+        (self.protocol == WorkloadProtocol::Memcached).then(|| (http.ip(), http.port() + MEMCACHED_PORT_OFFSET).into())
     }
 
     fn log_path(&self, id: u32) -> PathBuf {

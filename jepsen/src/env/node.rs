@@ -29,6 +29,7 @@ pub(crate) struct TestNodeConfig {
     pub(crate) advertise_peer: SocketAddr,
     /// Where it listens for clients that speak the Redis protocol, if it does.
     pub(crate) redis: Option<RedisPlainAndClusterAddrs>,
+    pub(crate) memcached: Option<SocketAddr>,
     pub(crate) data: PathBuf,
     /// The command prefix that starts the program in its namespace.
     pub(crate) command_prefix: Vec<OsString>,
@@ -85,6 +86,7 @@ impl TestNodeProcess {
         let line = [&place.command_prefix[..], &[place.program.clone().into()]].concat();
         let mut command = Command::new(&line[0]);
         command.args(&line[1..]).args(node_start_args(&place.data, place.http, place.peer, place.redis));
+        command.args(place.memcached.map(|address| format!("--memcached={address}")));
         // Addresses of a run are reached from this machine alone, loopback or not.
         command.arg(format!("--advertise-peer={}", place.advertise_peer)).arg("--insecure");
         command.env_clear().env(SEGMENT_ENV.0, SEGMENT_ENV.1).envs(place.environment.clone());
@@ -156,6 +158,7 @@ mod tests {
             peer: address,
             advertise_peer: address,
             redis: None,
+            memcached: None,
             data: root.path().join("data"),
             command_prefix: Vec::new(),
             program: "/bin/true".into(),

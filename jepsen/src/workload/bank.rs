@@ -145,6 +145,7 @@ impl Bank {
 
     async fn read(&self, via: &mut WorkloadConnection, by_mget: bool) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         match via {
+            WorkloadConnection::Memcached(_) => unreachable!("what the workload can speak was checked"),
             WorkloadConnection::Redis(connection) => {
                 let payload = payload_from_values(connection.mget_texts(&self.accounts).await?);
                 Ok(WorkloadOpSuccess { payload, ..WorkloadOpSuccess::default() })
@@ -254,6 +255,7 @@ impl WorkloadClient {
         let (machine, begun) = self.pick_node_and_record_invoke(call);
         let reply = match self.connection(machine) {
             WorkloadConnection::Http(client) => bank.transfer_over_http(client, changes, by_value).await,
+            WorkloadConnection::Memcached(_) => unreachable!("what the workload can speak was checked"),
             WorkloadConnection::Redis(connection) => bank.transfer_over_redis(connection, changes, by_value).await,
         };
         let (reply, revisions) = match reply {

@@ -13,7 +13,8 @@
 //!
 //! The classification uses the raw response, not the Rust client's interpretation. A body that
 //! contradicts its status is recorded as such and the write is indeterminate. Reads have no effect,
-//! so an unanswered one is a `fail`. The table for the Redis protocol is in [`super::redis`].
+//! so an unanswered one is a `fail`. The table for the Redis protocol is in [`super::redis`],
+//! and that for memcached's in [`super::memcached`].
 
 use bytes::Bytes;
 use steadfast_cli::api::problem::{Outcome, Problem};
@@ -22,6 +23,7 @@ use steadfast_cli::client::kv::{Condition, Consistency, Facts};
 use steadfast_cli::client::{Client, ClientError};
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
+use crate::workload::memcached::WorkloadMemcachedConnection;
 use crate::workload::redis;
 use crate::workload::reply::{
     LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
@@ -32,20 +34,21 @@ use crate::workload::reply::{
 pub(super) enum WorkloadConnection {
     Http(Client),
     Redis(redis::WorkloadRedisConnection),
+    Memcached(WorkloadMemcachedConnection),
 }
 
 impl WorkloadConnection {
     pub(super) fn http_client(&self) -> &Client {
         match self {
             Self::Http(client) => client,
-            Self::Redis(_) => unreachable!("what the workload can speak was checked"),
+            Self::Redis(_) | Self::Memcached(_) => unreachable!("what the workload can speak was checked"),
         }
     }
 
     pub(super) fn redis_connection(&mut self) -> &mut redis::WorkloadRedisConnection {
         match self {
             Self::Redis(connection) => connection,
-            Self::Http(_) => unreachable!("what the workload can speak was checked"),
+            Self::Http(_) | Self::Memcached(_) => unreachable!("what the workload can speak was checked"),
         }
     }
 
@@ -53,6 +56,7 @@ impl WorkloadConnection {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.get(key).await,
+            Self::Memcached(connection) => return connection.get(key).await,
         };
         let level = match mode {
             ReadMode::Linearizable => Consistency::Linearizable,
@@ -99,6 +103,7 @@ impl WorkloadConnection {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.set(key, value, expected).await,
+            Self::Memcached(connection) => return connection.set(key, value, expected).await,
         };
         let condition = match expected {
             WritePrecondition::None => Condition::Always,
@@ -118,6 +123,7 @@ impl WorkloadConnection {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.delete(key).await,
+            Self::Memcached(connection) => return connection.delete(key).await,
         };
         let deleted = client.delete(key.as_bytes(), &Condition::Always).await?;
         let revision = deleted.existed.then_some(deleted.revision);
@@ -130,6 +136,7 @@ impl WorkloadConnection {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.increment(key).await,
+            Self::Memcached(connection) => return connection.increment(key).await,
         };
         let counted = client.incr(key.as_bytes(), &Incr::default(), &Condition::Always).await?;
         let value = HistoryValue::One(u64::try_from(counted.value()).unwrap_or(UNPARSABLE_VALUE));

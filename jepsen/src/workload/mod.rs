@@ -27,8 +27,10 @@
 //!   locks, ephemeral   workloads of sessions
 //!   session    one client: its routing, and what it records
 //!   connection HTTP requests and their outcomes         redis       the same for the Redis protocol
+//!   socket     TCP for the other two protocols          memcached   the same for memcached's
 //! ```
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,11 +49,13 @@ mod connection;
 mod ephemeral;
 mod lists;
 mod locks;
+mod memcached;
 mod redis;
 mod registers;
 mod reply;
 mod session;
 mod set;
+mod socket;
 mod transactions;
 
 use session::WorkloadClient;
@@ -114,6 +118,8 @@ pub(crate) enum WorkloadProtocol {
     Http,
     /// The Redis protocol, with WATCH, MULTI and EXEC.
     Redis,
+    /// The text protocol of memcached, with gets and cas.
+    Memcached,
 }
 
 impl WorkloadKind {
@@ -146,6 +152,10 @@ impl WorkloadKind {
     }
 
     pub(crate) fn why_unsupported(self, protocol: WorkloadProtocol) -> Option<&'static str> {
+        if protocol == WorkloadProtocol::Memcached {
+            let is_supported = matches!(self, Self::Register | Self::Cas | Self::Counter);
+            return (!is_supported).then_some("only `register`, `cas` and `counter` speak the memcached protocol");
+        }
         if protocol == WorkloadProtocol::Http && self.default_protocol() == WorkloadProtocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
@@ -202,7 +212,7 @@ impl WorkloadKind {
             Self::Set | Self::Ephemeral => (1, 1),
         };
         // Without versions an order has to be searched for, which takes long where there is much to order.
-        let is_searched = protocol == WorkloadProtocol::Redis && matches!(self, Self::Register | Self::Cas);
+        let is_searched = protocol != WorkloadProtocol::Http && matches!(self, Self::Register | Self::Cas);
         RotatingKeyPool::new(shards, count, if is_searched { 150 } else { operations })
     }
 
@@ -383,6 +393,7 @@ pub(crate) struct JepsenNodeEndpoints {
     pub(crate) endpoint: String,
     /// Where it serves those that speak the Redis protocol, if it does.
     pub(crate) redis: Option<RedisPlainAndClusterAddrs>,
+    pub(crate) memcached: Option<SocketAddr>,
     /// The id of its node; 0, which is no id: it belongs to no cluster.
     node: Arc<AtomicU32>,
 }
@@ -390,7 +401,7 @@ pub(crate) struct JepsenNodeEndpoints {
 impl JepsenNodeEndpoints {
     /// Returns a machine whose node has this id; `None`: it belongs to no cluster.
     pub(crate) fn new(node: Option<u32>, endpoint: String) -> Self {
-        Self { endpoint, redis: None, node: Arc::new(AtomicU32::new(node.unwrap_or(0))) }
+        Self { endpoint, redis: None, memcached: None, node: Arc::new(AtomicU32::new(node.unwrap_or(0))) }
     }
 
     /// Returns its node's last reported id; `None`: it belongs to no cluster.

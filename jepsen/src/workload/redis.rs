@@ -9,8 +9,7 @@
 //! | no answer in time, a connection that broke | info | fail |
 //! | no connection, so nothing was sent | fail | fail |
 //!
-//! The errors are those of `docs/redis.md`. A connection is closed after a timeout, because a late
-//! reply would be matched to the wrong command.
+//! The errors are those of `docs/redis.md`.
 
 #![expect(clippy::result_large_err, reason = "there are few, and each ends an operation")]
 
@@ -20,17 +19,15 @@ use std::time::Duration;
 
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ListStep, ReadMode};
 use crate::workload::reply::{
     LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
     WritePrecondition, parse_value,
 };
+use crate::workload::socket::WorkloadSocket;
 
-const NOT_APPLIED_PREFIXES: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
+pub(super) const NOT_APPLIED_PREFIXES: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
 /// How long a pop blocks, in seconds: well within the shortest timeout of a client.
 const BLOCK_SECONDS: &str = "0.05";
 /// Takes pairs of a list and an item to append; without an item it reads the list.
@@ -63,20 +60,16 @@ pub(super) struct ValueSwap<'a> {
     pub(super) new: String,
 }
 
-/// A connection to one node, made when it is needed.
 #[derive(Debug)]
 pub(super) struct WorkloadRedisConnection {
-    address: SocketAddr,
-    /// How long commands that are sent together may take.
-    timeout: Duration,
-    stream: Option<TcpStream>,
+    socket: WorkloadSocket,
     /// How many transactions it has tried.
     transactions: u64,
 }
 
 impl WorkloadRedisConnection {
     pub(super) fn new(address: SocketAddr, timeout: Duration) -> Self {
-        Self { address, timeout, stream: None, transactions: 0 }
+        Self { socket: WorkloadSocket::new(address, timeout), transactions: 0 }
     }
 
     pub(super) async fn get(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
@@ -241,7 +234,7 @@ impl WorkloadRedisConnection {
         match self.send_pipeline([&["BLPOP", key, BLOCK_SECONDS]]).await? {
             [OwnedFrame::Array(mut pair)] if pair.len() == 2 => self.popped_item_result(pair.remove(1)),
             [OwnedFrame::Null] => {
-                let leader = Some(LeaderHintFromReply::At(self.address));
+                let leader = Some(LeaderHintFromReply::At(self.socket.address));
                 Err(WorkloadOpFailure {
                     leader,
                     ..WorkloadOpFailure::new(HistoryEventType::Fail, "no item came".to_owned())
@@ -289,34 +282,23 @@ impl WorkloadRedisConnection {
     }
 
     async fn send_encoded(&mut self, commands: &[String]) -> Result<Vec<OwnedFrame>, WorkloadOpFailure> {
-        let deadline = Instant::now() + self.timeout;
-        let mut stream = match self.stream.take().filter(is_still_open) {
-            Some(stream) => stream,
-            None => match timeout_at(deadline, TcpStream::connect(self.address)).await {
-                Ok(Ok(stream)) => stream,
-                Ok(Err(error)) => {
-                    return Err(WorkloadOpFailure::new(HistoryEventType::Fail, format!("not sent: {}", error.kind())));
-                }
-                Err(_) => return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "not sent: timeout".to_owned())),
-            },
-        };
-        let request = commands.concat();
-        let why = match timeout_at(deadline, send_and_read_replies(&mut stream, &request, commands.len())).await {
-            Ok(Ok(replies)) => {
-                self.stream = Some(stream);
-                return Ok(replies);
+        let mut replies = Vec::new();
+        let parse = |come: &mut Vec<u8>| {
+            while replies.len() < commands.len() {
+                let Some((reply, bytes)) = decode(come).or(Err(io::ErrorKind::InvalidData))? else { return Ok(None) };
+                come.drain(..bytes);
+                replies.push(reply);
             }
-            Ok(Err(error)) => error.kind().to_string(),
-            Err(_) => "timeout".to_owned(),
+            Ok(Some(std::mem::take(&mut replies)))
         };
-        Err(WorkloadOpFailure::new(HistoryEventType::Info, format!("no answer: {why}")))
+        self.socket.exchange(&commands.concat(), parse).await
     }
 
     fn success_with(&self, value: HistoryValue) -> WorkloadOpSuccess {
         // Every answer is linearizable, and says no more of where it comes from.
         let payload =
             HistoryEventPayload { value, mode: Some(ReadMode::Linearizable), ..HistoryEventPayload::default() };
-        WorkloadOpSuccess { payload, leader: Some(LeaderHintFromReply::At(self.address)), observed: None }
+        WorkloadOpSuccess { payload, leader: Some(LeaderHintFromReply::At(self.socket.address)), observed: None }
     }
 }
 
@@ -367,35 +349,14 @@ fn classify_error_reply(reply: OwnedFrame) -> WorkloadOpFailure {
     }
 }
 
-/// Returns whether an idle connection is still open. A request on a closed one would be needlessly
-/// indeterminate.
-fn is_still_open(stream: &TcpStream) -> bool {
-    matches!(stream.try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
-}
-
 fn encode_command(command: &[&str]) -> String {
     let args = command.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
     format!("*{}\r\n{}", command.len(), args.collect::<String>())
 }
 
-async fn send_and_read_replies(stream: &mut TcpStream, request: &str, count: usize) -> io::Result<Vec<OwnedFrame>> {
-    stream.set_nodelay(true)?;
-    stream.write_all(request.as_bytes()).await?;
-    let (mut come, mut replies) = (Vec::new(), Vec::new());
-    while replies.len() < count {
-        let decoded = decode(&come).or(Err(io::ErrorKind::InvalidData))?;
-        if let Some((reply, bytes)) = decoded {
-            come.drain(..bytes);
-            replies.push(reply);
-        } else if stream.read_buf(&mut come).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(replies)
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     use super::*;

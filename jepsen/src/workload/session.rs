@@ -14,6 +14,7 @@ use crate::history::{
     ReadMode,
 };
 use crate::workload::connection::WorkloadConnection;
+use crate::workload::memcached::WorkloadMemcachedConnection;
 use crate::workload::reply::{
     LeaderHintFromReply, ObservedValueWithEtag, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
 };
@@ -62,6 +63,8 @@ impl WorkloadClient {
             1 => WorkloadNodeChoice::Fixed(number / 3 % shared.machines.len()),
             // Where one node is known there is no choice.
             _ if shared.machines.len() < 2 => WorkloadNodeChoice::Any,
+            // Its replies name no leader.
+            _ if shared.protocol == WorkloadProtocol::Memcached => WorkloadNodeChoice::Any,
             _ if shared.always_spans_shards => WorkloadNodeChoice::Any,
             _ => WorkloadNodeChoice::Leader(BTreeMap::new()),
         };
@@ -77,12 +80,15 @@ impl WorkloadClient {
 
     fn with_route(shared: &Arc<WorkloadContext>, number: usize, route: WorkloadNodeChoice, timeout: Duration) -> Self {
         let routes_itself = matches!(route, WorkloadNodeChoice::Leader(_));
-        let connect = |machine: &JepsenNodeEndpoints| match (shared.protocol, machine.redis) {
-            (WorkloadProtocol::Redis, Some(ports)) => {
+        let connect = |machine: &JepsenNodeEndpoints| match (shared.protocol, machine.redis, machine.memcached) {
+            (WorkloadProtocol::Redis, Some(ports), _) => {
                 let address = if routes_itself { ports.cluster } else { ports.any };
                 WorkloadConnection::Redis(redis::WorkloadRedisConnection::new(address, timeout))
             }
-            (WorkloadProtocol::Http | WorkloadProtocol::Redis, _) => {
+            (WorkloadProtocol::Memcached, _, Some(address)) => {
+                WorkloadConnection::Memcached(WorkloadMemcachedConnection::new(address, timeout))
+            }
+            (WorkloadProtocol::Http | WorkloadProtocol::Redis | WorkloadProtocol::Memcached, ..) => {
                 let endpoint = std::slice::from_ref(&machine.endpoint);
                 let client = super::build_client(endpoint, Some(timeout), shared.token.as_ref())
                     .expect("endpoints were checked when the run began");
@@ -129,7 +135,7 @@ impl WorkloadClient {
         unreachable!("the shares add up to a hundred")
     }
 
-    /// Reads a key. Over Redis each read is linearizable.
+    /// Reads a key. Except over HTTP, each read is linearizable.
     pub(super) async fn read(
         &mut self,
         key: &str,
@@ -328,7 +334,7 @@ impl WorkloadClient {
         let (recorder, counts) = (&self.shared.recorder, &self.shared.counts);
         let WorkloadOpFailure { kind, why, current, .. } = match said {
             Ok(WorkloadOpSuccess { mut payload, observed, .. }) => {
-                if self.shared.protocol == WorkloadProtocol::Redis && !key.is_empty() {
+                if self.shared.protocol != WorkloadProtocol::Http && !key.is_empty() {
                     payload.shard = Some(self.shared.keys.shard_of_key(key));
                 }
                 recorder.complete(begun, Completion::Ok(payload));

@@ -9,6 +9,8 @@ HOST = "127.0.0.1"
 # Either one node, or the Sentinels to ask for one.
 PORT = int(os.environ.get("PORT", 0))
 SENTINELS = [(HOST, int(port)) for port in os.environ.get("SENTINEL_PORTS", "").split()]
+# All nodes, for clients of memcached.
+PORTS = [int(port) for port in os.environ.get("PORTS", "").split()]
 URL = f"redis://{HOST}:{PORT}"
 WAIT_S = 20
 
@@ -34,9 +36,9 @@ def eventually(read, wanted):
     expect(got, wanted)
 
 
-def large_text():
-    """1.2 MB that stay above 1 MiB in any encoding without compression."""
-    return "".join(f"{i:07} " for i in range(150_000))
+def large_text(size_bytes: int = 1_200_000) -> str:
+    """By default it stays above 1 MiB in any encoding without compression."""
+    return "".join(f"{i:07} " for i in range(size_bytes // 8))
 
 
 def append(name, job):

@@ -1,7 +1,9 @@
-"""Django's own Redis cache, also behind `cache_page` and sessions."""
+"""Django's own cache backends, also behind `cache_page` and sessions. The first argument names one."""
+
+import sys
 
 import django
-from checks import URL, eventually, expect, large_text, run
+from checks import HOST, PORTS, URL, eventually, expect, large_text, run
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import cache
@@ -9,10 +11,16 @@ from django.http import HttpResponse
 from django.test import RequestFactory
 from django.views.decorators.cache import cache_page
 
+BACKEND = sys.argv[1]
+IS_REDIS = BACKEND.startswith("redis.")
+LOCATION = URL if IS_REDIS else [f"{HOST}:{port}" for port in PORTS]
+# memcached takes 1 MiB.
+PAGE = large_text() if IS_REDIS else large_text(900_000)
+
 settings.configure(
     SECRET_KEY="test",
     ALLOWED_HOSTS=["testserver"],
-    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": URL}},
+    CACHES={"default": {"BACKEND": f"django.core.cache.backends.{BACKEND}", "LOCATION": LOCATION}},
 )
 django.setup()
 
@@ -34,10 +42,10 @@ def large_page():
     @cache_page(60)
     def view(request):
         renders.append(request)
-        return HttpResponse(large_text())
+        return HttpResponse(PAGE)
 
     for _ in range(2):
-        expect(view(RequestFactory().get("/report")).content.decode(), large_text())
+        expect(view(RequestFactory().get("/report")).content.decode(), PAGE)
     expect(len(renders), 1)
 
 

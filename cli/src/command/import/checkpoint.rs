@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::error::unusable_source_error;
+use super::memcached::server::SkippedMemcachedKeys;
 use super::redis::server::RedisScanPosition;
 use super::source::ImportSource;
 use crate::command::error::CliError;
@@ -23,6 +24,9 @@ pub(super) struct ImportCheckpoint {
     /// The scan position in a live server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) place: Option<RedisScanPosition>,
+    /// What was left out of a memcached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) skipped: Option<SkippedMemcachedKeys>,
 }
 
 /// Stores the checkpoint, if the source is resumable.
@@ -84,7 +88,7 @@ impl ImportCheckpointFile {
     pub(super) fn save(&self, source: &mut ImportSource, lines: u64) -> Result<(), CliError> {
         let Some(path) = &self.path else { return Ok(()) };
         let (lines, place) = source.resume_position(lines);
-        let kept = ImportCheckpoint { lines, place, ..self.current.clone() };
+        let kept = ImportCheckpoint { lines, place, skipped: source.skipped_memcached_keys(), ..self.current.clone() };
         write_checkpoint(path, &kept).map_err(|error| {
             let advice = "free disk space, then use --resume, which needs this file";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
@@ -98,6 +102,11 @@ impl ImportCheckpointFile {
             let advice = "change to a writable directory: the import's progress is saved there";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
         })
+    }
+
+    /// Whether there is an import to resume.
+    pub(super) fn exists(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| path.exists())
     }
 
     pub(super) fn remove(&self) {
@@ -129,7 +138,7 @@ mod tests {
             lines,
             file_bytes,
             cluster: Some(cluster.into()),
-            place: None,
+            ..ImportCheckpoint::default()
         };
         let begin = |now: ImportCheckpoint, resume| {
             let kept = ImportCheckpointFile::new(&path, now).load_checkpoint_or_start_new("f", resume);

@@ -14,6 +14,7 @@ use indicatif::ProgressBar;
 
 use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use self::error::unusable_source_error;
+use self::memcached::server::MemcachedServer;
 use self::redis::server::RedisServerScanner;
 use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
 use super::error::CliError;
@@ -29,7 +30,10 @@ mod csv_keys;
 mod error;
 mod evictions;
 mod json_keys;
+mod limits;
+mod memcached;
 mod redis;
+mod socket;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -37,7 +41,7 @@ mod tests;
 pub(super) const HELP: &str = "\
 Imports the output of `steadfast export`, JSON objects such as {\"key\": \"a\", \"value\": \"1\"},
 or CSV with an optional key,value header. Also imports all databases and function libraries of Redis
-or Valkey, from an RDB file or a running server.
+or Valkey, from an RDB file or a running server, and the items of a running memcached.
 
 Examples:
   steadfast import all.ndjson
@@ -46,12 +50,13 @@ Examples:
   steadfast import all.ndjson --if-absent      do not overwrite existing keys
   steadfast import dump.rdb.gz                 a Redis dump; any file may be gzipped
   steadfast import --from redis://10.0.0.5     from a running Redis server, read-only
+  steadfast import --from memcached://cache1   from a running memcached, with flags and expiry
   zstdcat all.ndjson.zst | steadfast import -
 
 Existing keys are overwritten unless --if-absent is given. Keys keep their original expiry time, and
 expired keys are skipped. A warning says if the cluster evicted keys to make room.
 
-If the Redis server takes writes during the import, each key that exists throughout is imported as
+If the server takes writes during the import, each key that exists throughout is imported as
 of some moment, and concurrent changes may be missed. Either stop the writers and import again, or
 switch them over first and import the rest with --if-absent. Unsupported data, such as
 module types and databases above 15, is skipped and reported. `-o json` lists up to 1000 keys per
@@ -76,8 +81,9 @@ pub struct ImportCliArgs {
     #[arg(value_name = "FILE|-", required_unless_present = "from")]
     file: Option<OsString>,
 
-    /// Import from this Redis server: redis://HOST:PORT, optionally with USER:PASSWORD@ and
-    /// /DATABASE (only that one, into database 0), or unix:///PATH
+    /// Import from this server: redis://HOST:PORT, optionally with USER:PASSWORD@ and
+    /// /DATABASE (only that one, into database 0), unix:///PATH, or memcached://HOST:PORT, optionally
+    /// with USER:PASSWORD@
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "partial"])]
     from: Option<String>,
 
@@ -97,6 +103,9 @@ pub struct ImportCliArgs {
 impl ImportCliArgs {
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         if let Some(url) = &self.from {
+            if is_memcached_url(url) {
+                return self.import_from_memcached_server(client, url, quiet).await;
+            }
             return self.import_from_redis_server(client, url, quiet).await;
         }
         let file = self.file.clone().unwrap_or_default();
@@ -129,15 +138,12 @@ impl ImportCliArgs {
         quiet: bool,
     ) -> Result<CliCommandResult, CliError> {
         let mut server = RedisServerScanner::connect(url)?;
-        // There is no input file to keep a checkpoint beside.
-        let name = server.name.replace("://", "-");
-        let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
         let now = ImportCheckpoint {
             cluster: target_cluster_id(client).await?,
             place: Some(server.start_position()),
             ..ImportCheckpoint::default()
         };
-        let keeper = ImportCheckpointFile::new(Path::new(&name), now);
+        let keeper = ImportCheckpointFile::new(&checkpoint_name_for_server(&server.name), now);
         let ImportCheckpoint { lines, place, .. } = keeper.load_checkpoint_or_start_new(&server.name, self.resume)?;
         keeper.check_writable()?;
         let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
@@ -146,6 +152,37 @@ impl ImportCliArgs {
         let mut source = ImportSource::from_redis_server(server, lines);
         print_source_caveat(&source, quiet);
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await
+    }
+
+    async fn import_from_memcached_server(
+        &self,
+        client: &Client,
+        url: &str,
+        quiet: bool,
+    ) -> Result<CliCommandResult, CliError> {
+        let server = MemcachedServer::connect(url)?;
+        let name = checkpoint_name_for_server(server.name());
+        let now = ImportCheckpoint { cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
+        let keeper = ImportCheckpointFile::new(&name, now);
+        let ImportCheckpoint { lines, skipped, .. } =
+            keeper.load_checkpoint_or_start_new(server.name(), self.resume)?;
+        let key_list = name.with_added_extension("keys");
+        let mut server = server.into_reader(&key_list, self.resume)?;
+        let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
+        server.resume_from(lines, skipped.unwrap_or_default(), bar.clone())?;
+        let mut source = ImportSource::from_memcached_server(server, lines);
+        print_source_caveat(&source, quiet);
+        // Also an import that stops at its first key can be resumed.
+        keeper.save(&mut source, lines)?;
+        let imported = self.send_remaining_lines(client, &mut source, &bar, &keeper).await;
+        if source.lines_read == 0 {
+            keeper.remove();
+        }
+        if !keeper.exists() {
+            // The next import overwrites a leftover.
+            fs::remove_file(key_list).ok();
+        }
+        imported
     }
 
     /// Imports what can be read only once, such as a pipe.
@@ -266,6 +303,16 @@ impl ImportCliArgs {
     }
 }
 
+/// Includes misspellings, for which the memcached source has the better advice.
+fn is_memcached_url(typed: &str) -> bool {
+    typed.split_once("://").is_some_and(|(scheme, _)| scheme.to_ascii_lowercase().starts_with("memcache"))
+}
+
+/// There is no input file to keep a checkpoint beside.
+fn checkpoint_name_for_server(name: &str) -> PathBuf {
+    name.replace("://", "-").replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-").into()
+}
+
 async fn target_cluster_id(client: &Client) -> Result<Option<String>, CliError> {
     client.cluster_id().await.map_err(|error| CliError::Import { error, lines: 0 })
 }
@@ -319,6 +366,12 @@ fn unreadable_file_error(path: &Path, error: &io::Error) -> CliError {
     // What was typed may hold a password.
     if path.to_str().is_some_and(|path| path.starts_with("redis") && path.contains("://")) {
         return CliError::usage("that is a server address, not a file", "steadfast import --from redis://HOST:PORT");
+    }
+    if path.to_str().is_some_and(is_memcached_url) {
+        return CliError::usage(
+            "that is a server address, not a file",
+            "steadfast import --from memcached://HOST:PORT",
+        );
     }
     unusable_source_error(&path.display().to_string(), &error.to_string(), "name a file")
 }

@@ -5,6 +5,7 @@
 //!   gzip or not                JSON objects   a line each
 //!         |                    a table        a line for each row
 //!         `-------> Redis      a file, or a server that runs: lines for each key that is taken
+//!   memcached, a server that runs             a line for each key
 //! ```
 //!
 //! Line numbers are preserved, because errors and resumption refer to them: gaps between keys are
@@ -22,6 +23,7 @@ use steadfast_rdb::{SIGNATURE_BYTES, is_rdb};
 use super::csv_keys::CsvKeyReader;
 use super::error::{ImportParseError, LINE_BYTES_MAX, unusable_source_error};
 use super::json_keys::JsonRecordStreamReader;
+use super::memcached::server::{MemcachedServerReader, SkippedMemcachedKeys};
 use super::redis::libraries::SourceLibraries;
 use super::redis::rdb::RdbImportSource;
 use super::redis::server::{RedisScanPosition, RedisServerScanner};
@@ -61,6 +63,7 @@ enum ImportFormatReader {
     Csv(CsvKeyReader<BoxedTextReader>),
     Rdb(Box<RdbImportSource>),
     Server(Box<RedisServerScanner>),
+    Memcached(Box<MemcachedServerReader>),
 }
 
 impl ImportSource {
@@ -98,6 +101,12 @@ impl ImportSource {
         Self::from_input(&name, ImportFormatReader::Server(Box::new(server)), lines)
     }
 
+    /// The same for a memcached.
+    pub(super) fn from_memcached_server(server: MemcachedServerReader, lines: u64) -> Self {
+        let name = server.name().to_owned();
+        Self::from_input(&name, ImportFormatReader::Memcached(Box::new(server)), lines)
+    }
+
     fn from_input(name: &str, input: ImportFormatReader, lines_read: u64) -> Self {
         let name = name.to_owned();
         Self {
@@ -130,6 +139,11 @@ impl ImportSource {
         {
             return Some("is a cluster node and has only some of the keys: import from each master");
         }
+        if let ImportFormatReader::Memcached(server) = &self.input
+            && server.list.may_be_incomplete
+        {
+            return Some("is too old to list its hash table, so keys that are in use may be missed");
+        }
         None
     }
 
@@ -148,10 +162,15 @@ impl ImportSource {
         match &self.input {
             ImportFormatReader::Rdb(dump) => dump.skipped.clone(),
             ImportFormatReader::Server(server) => server.skipped_keys().clone(),
+            ImportFormatReader::Memcached(server) => server.skipped.keys.clone(),
             ImportFormatReader::Export(_) | ImportFormatReader::Json(_) | ImportFormatReader::Csv(_) => {
                 SkippedImportKeys::default()
             }
         }
+    }
+
+    pub(super) fn skipped_memcached_keys(&self) -> Option<SkippedMemcachedKeys> {
+        if let ImportFormatReader::Memcached(server) = &self.input { Some(server.skipped.clone()) } else { None }
     }
 
     /// Returns the function libraries, once all lines are read.
@@ -159,9 +178,10 @@ impl ImportSource {
         match &mut self.input {
             ImportFormatReader::Rdb(dump) => Ok(std::mem::take(&mut dump.libraries)),
             ImportFormatReader::Server(server) => server.fetch_libraries(),
-            ImportFormatReader::Export(_) | ImportFormatReader::Json(_) | ImportFormatReader::Csv(_) => {
-                Ok(SourceLibraries::default())
-            }
+            ImportFormatReader::Export(_)
+            | ImportFormatReader::Json(_)
+            | ImportFormatReader::Csv(_)
+            | ImportFormatReader::Memcached(_) => Ok(SourceLibraries::default()),
         }
     }
 
@@ -185,6 +205,11 @@ impl ImportSource {
                     part.truncate(begin);
                     part.push(b'\n');
                 }
+                return Ok(read);
+            }
+            ImportFormatReader::Memcached(server) => {
+                let read = server.append_line(self.lines_read + 1, part)?;
+                self.lines_read += u64::from(read);
                 return Ok(read);
             }
             _ if self.pending_key.is_some() => Ok(self.pending_key.take()),

@@ -11,11 +11,11 @@ use steadfast_rdb::{
     malformed_collection_error,
 };
 
-use super::VALUE_BYTES_MAX;
 use super::key::RedisValue;
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::command::Word;
+use crate::command::import::limits::VALUE_BYTES_MAX;
 
 /// Memory limit for one collection, and the overhead counted per element.
 pub(super) const COLLECTION_BYTES_MAX: u64 = 2 << 30;

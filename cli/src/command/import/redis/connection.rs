@@ -2,44 +2,28 @@
 //!
 //! Arrays are read element by element and long strings are cut, which parsers of whole frames cannot do.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::io;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use steadfast_rdb::TruncatedBytesWithFullLength;
 
-use super::VALUE_BYTES_MAX;
 use crate::command::error::CliError;
+use crate::command::import::limits::VALUE_BYTES_MAX;
+use crate::command::import::socket::{SourceSocket, SourceSocketAddress};
 
 /// How much of a string is read: all of it, if a cluster takes it.
 pub(super) const STRING_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
 const DEFAULT_PORT: u16 = 6379;
-/// How long each of a server's addresses may take to accept.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest line of a reply, bulk strings aside.
-const LINE_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RedisAddressAndCredentials {
     /// Its display name, without credentials.
     pub(super) name: String,
-    socket: RedisSocketAddress,
+    socket: SourceSocketAddress,
     pub(super) user: String,
     pub(super) password: Option<String>,
     pub(super) database: Option<u64>,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum RedisSocketAddress {
-    Tcp(String),
-    Unix(PathBuf),
 }
 
 impl RedisAddressAndCredentials {
@@ -74,12 +58,12 @@ impl RedisAddressAndCredentials {
                     number => database = Some(number.parse().ok()?),
                 }
                 let name = format!("redis://{at}{}", at_database(database, "/"));
-                (RedisSocketAddress::Tcp(at), name)
+                (SourceSocketAddress::Tcp(at), name)
             }
             "unix" => {
                 let path = decoded(url.path()).filter(|path| 1 < path.len())?;
                 let name = format!("unix://{path}{}", at_database(database, "?db="));
-                (RedisSocketAddress::Unix(path.into()), name)
+                (SourceSocketAddress::Unix(path.into()), name)
             }
             _ => return None,
         };
@@ -93,14 +77,14 @@ impl RedisAddressAndCredentials {
 
 fn invalid_url_error() -> CliError {
     // What was typed may hold a password.
-    let what = "--from is not a Redis URL".to_owned();
-    let advice = "--from redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE or unix:///PATH; write / and \
-                  @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
+    let what = "--from is not a Redis or memcached URL".to_owned();
+    let advice = "--from redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE, unix:///PATH or \
+                  memcached://HOST:PORT; write / and @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
     CliError::usage(what, advice)
 }
 
 pub(super) struct RedisSourceConnection {
-    socket: BufReader<File>,
+    pub(super) socket: SourceSocket,
 }
 
 /// A reply, or the header of an array.
@@ -116,39 +100,11 @@ pub(super) enum RedisReplyPart {
 
 impl RedisSourceConnection {
     pub(super) fn open(address: &RedisAddressAndCredentials) -> io::Result<Self> {
-        let timeout = Some(REPLY_TIMEOUT);
-        let socket: OwnedFd = match &address.socket {
-            RedisSocketAddress::Unix(path) => {
-                let stream = UnixStream::connect(path)?;
-                stream.set_read_timeout(timeout)?;
-                stream.set_write_timeout(timeout)?;
-                stream.into()
-            }
-            RedisSocketAddress::Tcp(at) => {
-                let mut stream = Err(io::Error::other("its host name does not resolve"));
-                for at in at.to_socket_addrs()? {
-                    stream = TcpStream::connect_timeout(&at, CONNECT_TIMEOUT);
-                    if stream.is_ok() {
-                        break;
-                    }
-                }
-                let stream = stream?;
-                stream.set_read_timeout(timeout)?;
-                stream.set_write_timeout(timeout)?;
-                stream.set_nodelay(true)?;
-                stream.into()
-            }
-        };
-        Ok(Self::from_socket(socket))
-    }
-
-    pub(super) fn from_socket(socket: OwnedFd) -> Self {
-        // A file reads and writes either kind of socket.
-        Self { socket: BufReader::with_capacity(1 << 16, socket.into()) }
+        Ok(Self { socket: SourceSocket::open(&address.socket)? })
     }
 
     pub(super) fn send(&mut self, commands: &[u8]) -> io::Result<()> {
-        self.socket.get_mut().write_all(commands).map_err(map_timeout_error)
+        self.socket.send(commands)
     }
 
     /// Returns the next reply, or the next part of one.
@@ -158,11 +114,7 @@ impl RedisSourceConnection {
 
     /// The same, keeping up to `bytes_max` of a string.
     pub(super) fn read_reply_part_truncating(&mut self, bytes_max: u64) -> io::Result<RedisReplyPart> {
-        let mut line = Vec::new();
-        self.socket.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(map_timeout_error)?;
-        if line.is_empty() {
-            return Err(io::Error::other("it closed the connection"));
-        }
+        let line = self.socket.read_line()?;
         let text = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or_else(protocol_error)?);
         let (kind, rest) = text.split_at_checked(1).ok_or_else(protocol_error)?;
         Ok(match kind {
@@ -171,23 +123,11 @@ impl RedisSourceConnection {
             ":" => RedisReplyPart::Integer(rest.parse().map_err(|_no_number| protocol_error())?),
             "$" | "*" if rest == "-1" => RedisReplyPart::Nil,
             "$" => RedisReplyPart::String(
-                self.read_bulk_string(rest.parse().map_err(|_no_number| protocol_error())?, bytes_max)?,
+                self.socket.read_value(rest.parse().map_err(|_no_number| protocol_error())?, bytes_max)?,
             ),
             "*" => RedisReplyPart::Array(rest.parse().map_err(|_no_number| protocol_error())?),
             _ => return Err(protocol_error()),
         })
-    }
-
-    /// Reads a string of this length, keeping only the first `bytes_max` bytes.
-    fn read_bulk_string(&mut self, len: u64, bytes_max: u64) -> io::Result<TruncatedBytesWithFullLength> {
-        let mut head = Vec::new();
-        self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(map_timeout_error)?;
-        let rest = (len - head.len() as u64).saturating_add(2);
-        let passed = io::copy(&mut self.socket.by_ref().take(rest), &mut io::sink());
-        if passed.map_err(map_timeout_error)? < rest {
-            return Err(io::Error::other("it closed the connection"));
-        }
-        Ok(TruncatedBytesWithFullLength { head, len })
     }
 }
 
@@ -202,14 +142,6 @@ pub(super) fn encode_command(commands: &mut Vec<u8>, args: &[&[u8]]) {
 
 fn protocol_error() -> io::Error {
     io::Error::other("it is not a Redis server")
-}
-
-/// Turns a would-block error into a timeout.
-fn map_timeout_error(error: io::Error) -> io::Error {
-    if error.kind() == ErrorKind::WouldBlock {
-        return io::Error::other(format!("it did not respond for {} s", REPLY_TIMEOUT.as_secs()));
-    }
-    error
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use steadfast_rdb::TruncatedBytesWithFullLength;
 
-use super::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
+use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::output::skipped::SkippedImportKeys;
 
 #[derive(Debug)]

@@ -15,6 +15,3 @@ pub(super) mod rdb;
 pub(super) mod server;
 #[cfg(test)]
 mod tests;
-
-/// Longer values are left out. Tests need not fill as much.
-const VALUE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { crate::api::VALUE_BYTES_MAX };

@@ -8,12 +8,12 @@ use steadfast_rdb::{
     RdbStringOrValueEncoding, malformed_collection_error,
 };
 
-use super::VALUE_BYTES_MAX;
 use super::collection::RdbCollectionConverter;
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::SourceLibraries;
 use crate::api::bulk::Line;
 use crate::api::slot;
+use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::output::skipped::SkippedImportKeys;
 
 const LIMITS: RdbStringLimits =

@@ -21,12 +21,11 @@ use super::rdb::decode_dumped_collection;
 use crate::api::bulk::Line;
 use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::command::error::CliError;
+use crate::command::import::limits::TTL_MS_MAX;
 use crate::output::skipped::SkippedImportKeys;
 
 /// The variable that redis-cli reads a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
-/// Longest time to live that a cluster takes: a hundred years.
-const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 /// Small enough not to block the server.
 const SCAN_COUNT: &[u8] = b"1000";
 /// Bytes of values after which a fetch requests no more.

@@ -8,6 +8,7 @@ use super::connection::{RedisReplyPart, RedisSourceConnection};
 use super::rdb::{RdbImportSource, decode_dumped_collection};
 use super::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::Line;
+use crate::command::import::socket::SourceSocket;
 use crate::command::import::source::ImportSource;
 
 /// Of Redis 7: see `fixtures/make`.
@@ -313,7 +314,11 @@ fn spawn_mock_redis(keys: Vec<MockRedisKey>, knows_when: bool, clients: usize) -
         for _ in 0..clients {
             let (client, _) = listener.accept().expect("a client");
             client.set_nodelay(true).expect("it is connected");
-            serve_mock_client(&mut RedisSourceConnection::from_socket(client.into()), &keys, knows_when);
+            serve_mock_client(
+                &mut RedisSourceConnection { socket: SourceSocket::new(client.into()) },
+                &keys,
+                knows_when,
+            );
         }
     });
     (url, serving)
