@@ -12,8 +12,8 @@ use crate::dev::DevProcess;
 use crate::process::PROGRAM;
 use crate::{PATIENCE, eventually};
 
-/// More than one request of an import takes.
-const FILLER_KEYS: usize = 9_000;
+/// More than one batch of reads.
+const FILLER_KEYS: usize = 1_000;
 
 /// Sends commands of which only the last has a reply, and returns its line.
 fn ask(mut stream: &UnixStream, commands: &[u8]) -> String {
@@ -29,9 +29,9 @@ fn import_from_memcached_keeps_flags_and_ttls_and_resumes() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let (socket, mut memcached) = (folder.path().join("socket"), ServerProcess::new(folder.path().join("log")));
     let mut command = Command::new("memcached");
-    command.args(["-u", "root", "-m", "256", "-I", "40m", "-s"]).arg(&socket);
+    command.args(["-u", "root", "-I", "2m", "-s"]).arg(&socket);
     memcached.start(&mut command).expect("memcached is installed");
-    let mut dev = DevProcess::start_steady();
+    let mut dev = DevProcess::start_steady_with_env(&[("STEADFAST_VALUE_BYTES_MAX", "1MiB")]);
     dev.wait_until_up();
     let source = eventually("memcached listens", || UnixStream::connect(&socket).ok());
     source.set_read_timeout(Some(PATIENCE)).expect("a socket");
@@ -42,7 +42,7 @@ fn import_from_memcached_keeps_flags_and_ttls_and_resumes() {
     assert_eq!(ask(&source, b"ms stale 1 q\r\nx\r\nmd stale I\r\n"), "HD");
     assert_eq!(ask(&source, b"mg awaited N1000\r\n"), "HD W");
     // A byte more than the cluster takes.
-    let large = (32 << 20) + 1;
+    let large = (1 << 20) + 1;
     assert_eq!(ask(&source, format!("set large 0 0 {large}\r\n{}\r\n", "x".repeat(large)).as_bytes()), "STORED");
 
     let run = |args: &str| {

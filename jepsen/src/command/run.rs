@@ -137,7 +137,7 @@ impl JepsenRunCliArgs {
         Ok(check::verdict_exit_code(&verdict, &outcome))
     }
 
-    fn to_run_options(&self, ours: bool, setup: ProbedHostAndServerBinary) -> Result<TestRunOptions, String> {
+    fn checked_protocol(&self, ours: bool) -> Result<WorkloadProtocol, String> {
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.default_protocol() } else { WorkloadProtocol::Http });
         if let Some(why) = self.workload.why_unsupported(protocol) {
@@ -153,6 +153,11 @@ impl JepsenRunCliArgs {
             let name = format!("{protocol:?}").to_lowercase();
             return Err(format!("--protocol {name}: with --endpoint clients speak HTTP"));
         }
+        Ok(protocol)
+    }
+
+    fn to_run_options(&self, ours: bool, setup: ProbedHostAndServerBinary) -> Result<TestRunOptions, String> {
+        let protocol = self.checked_protocol(ours)?;
         let given_or_generated_schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
         if let Some((given_or_generated_schedule, path)) =
             given_or_generated_schedule.as_ref().zip(self.schedule.as_ref())

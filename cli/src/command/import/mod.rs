@@ -60,7 +60,7 @@ If the server takes writes during the import, each key that exists throughout is
 of some moment, and concurrent changes may be missed. Either stop the writers and import again, or
 switch them over first and import the rest with --if-absent. Unsupported data, such as
 module types and databases above 15, is skipped and reported. `-o json` lists up to 1000 keys per
-reason.
+reason. Line N of a memcached is line N of the .keys file that the import writes here.
 
 Exits with 10 if keys were skipped, 6 if the import stopped and nothing after the reported line was
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
