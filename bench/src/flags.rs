@@ -281,7 +281,7 @@ mod tests {
             (&["--rate", "0"], "above 0"),
             (&["--connections", "0"], "1 to 50,000"),
             (&["--zipf", "0"], "above 0 and at most 10"),
-            (&["--protocol", "http2"], "[possible values: http, etcd, etcd-grpc, redis]"),
+            (&["--protocol", "http2"], "[possible values: http, etcd, etcd-grpc, redis, memcached]"),
             (&["--protocol", "etcd", "--ttl", "1s"], "leases"),
             (&["--wait", "1"], "--protocol redis"),
             (&["--threads", "4", "-c", "2"], "4 threads, but only 2 clients"),
