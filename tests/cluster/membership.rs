@@ -428,10 +428,11 @@ fn a_membership_change_ends_whichever_node_is_killed_during_it() {
     for number in 0..4 * crate::kill_rounds() / 3 {
         changing.change_with_kill(number, victims[number % victims.len()]);
     }
-    let ResizingCluster { mut cluster, .. } = changing;
     // The rules are checked on members: a node without a cluster has no keys.
-    cluster.nodes.retain(|node| node.responds_ok("/readyz"));
-    load.finish(&cluster);
+    if let Some(spare) = changing.spare_machine() {
+        changing.cluster.nodes[spare].kill();
+    }
+    load.finish(&changing.cluster);
 }
 
 /// Checks that a node ends because it was removed, and without an error.
