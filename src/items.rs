@@ -2,7 +2,7 @@
 
 use steadfast_cli::api::bulk::Line;
 use steadfast_cli::api::command::Word;
-use steadfast_codec::types::LogTime;
+use steadfast_codec::types::{LogTime, Value, ValueMetadata};
 use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
 use steadfast_state::machine::StoredKeyValue;
 
@@ -46,12 +46,18 @@ impl CollectionExportEncoder {
     }
 }
 
+/// Returns the line of a string, without its TTL. A claim to replace it does not carry over.
+pub(crate) fn string_line(key: &[u8], value: &Value) -> Line {
+    let ValueMetadata { flags, is_stale, is_claimed: _ } = value.metadata();
+    Line { flags, stale: is_stale, ..Line::of(key, value.as_bytes()) }
+}
+
 /// Returns the lines of a key, with its TTL as of `now`.
 pub(crate) fn key_lines(stored: &StoredKeyValue, now: LogTime) -> impl Iterator<Item = Line> {
     let expires_at_ms = stored.deadline().map(|deadline| deadline.0);
     let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(now.0));
     let complete = |line| Line { db: stored.db().number(), ttl_ms, expires_at_ms, ..line };
-    let string = stored.as_string().map(|plain| complete(Line::of(stored.key(), plain.value_bytes())));
+    let string = stored.as_string().map(|plain| complete(string_line(stored.key(), &plain.value())));
     let collection = stored.as_collection().map(|it| collection_lines(complete(Line::of_key(stored.key())), it));
     string.into_iter().chain(collection.into_iter().flatten())
 }

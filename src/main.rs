@@ -30,6 +30,7 @@ mod help;
 mod http;
 mod items;
 mod listener;
+mod memcached;
 mod memory;
 #[cfg(test)]
 mod reference;

@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use futures_util::future::{join_all, select_all};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
+use steadfast_cli::api::activity::ClientProtocol;
 use steadfast_cli::launch::die_with_parent;
 use steadfast_raft::mutant::{self, Mutant};
 use steadfast_raft::node::api::ReadConsistency;
@@ -32,6 +33,7 @@ use crate::config::{ServerFlags, ValidatedConfig};
 use crate::diagnostics::DiagnosticsSource;
 use crate::http::{FILES_WANTED, HttpSharedState};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
+use crate::memcached::MemcachedPort;
 use crate::memory::{self, ClientMemoryPools};
 use crate::tls::TlsContext;
 use crate::tls::peers::TlsNet;
@@ -108,7 +110,7 @@ fn raise_file_limit() -> Option<u64> {
     }
 }
 
-/// Returns the descriptors for HTTP and the node itself, and for each Redis port: those share half of them.
+/// Returns the descriptors for HTTP and the node itself, and for each Redis or memcached port: those share half of them.
 fn split_fds_for_http_and_redis(files: u64, redis_ports: u64) -> (u64, u64) {
     let wanted = recommended_file_limit(redis_ports);
     if files < wanted {
@@ -140,8 +142,9 @@ async fn serve_node(
     let http_socket = TcpListener::bind(http)
         .await
         .with_context(|| format!("cannot listen for clients at {http}; choose another address with --http"))?;
-    let redis = listen_for_redis(config.redis, "--redis").await?;
-    let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
+    let redis = listen_if_set(config.redis, "Redis", "--redis").await?;
+    let redis_cluster = listen_if_set(config.redis_cluster, "Redis", "--redis-cluster").await?;
+    let memcached = listen_if_set(config.memcached, "memcached", "--memcached").await?;
     let starting = async {
         let (place, tls, limit_bytes) = (config.data.clone(), tls.clone(), memory.limit_bytes);
         let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
@@ -157,22 +160,33 @@ async fn serve_node(
         }
     };
     node.set_channel_budget(memory.pubsub_memory_budget());
-    let redis_cluster_port = redis_cluster.as_ref().map(|(_, address)| address.port());
+    let redis_cluster_port = redis_cluster.as_ref().map(|(_, number)| *number);
     node.set_advertised_client_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
-    let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
+    let redis_ports = [&redis, &redis_cluster, &memcached].into_iter().flatten().count() as u64;
     let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, redis_ports)).unzip();
     tls.iter().for_each(TlsContext::spawn_reloader);
     let (mut listeners, mut ports) = (Vec::new(), resp::RedisPorts::default());
     let cluster = redis_cluster_port.map(|port| resp::HttpToRedisClusterPortOffset::new(http.port(), port));
+    let settings =
+        resp::RedisPortSettings { cluster: None, files: redis_files, memory: &memory, timeout: config.redis_timeout };
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
-        let Some((socket, address)) = bound else { continue };
-        let number = socket.local_addr().unwrap_or(address).port();
-        let timeout = config.redis_timeout;
-        let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory, timeout };
-        let port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
+        let Some((socket, number)) = bound else { continue };
+        let port = resp::RedisPortState::new(
+            &node,
+            Arc::clone(&gate),
+            number,
+            resp::RedisPortSettings { cluster, ..settings },
+        );
         let port = Arc::new(configure_redis_port(port, &config, cluster.is_none()));
         listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
         ports.0.push(port);
+    }
+    if let Some((socket, number)) = memcached {
+        let port =
+            resp::RedisPortState::for_protocol(ClientProtocol::Memcached, &node, Arc::clone(&gate), number, settings);
+        let server = Arc::new(MemcachedPort(port.into()));
+        ports.0.push(Arc::clone(&server.0));
+        listeners.push(ClientListener::start(socket, server, tls.clone(), node.threads().clone()));
     }
     let mut app = HttpSharedState::new(node.clone(), gate, tls.clone(), (files, memory), ports);
     app.diagnostics = Arc::new(DiagnosticsSource::new(&config, recommended_file_limit(redis_ports)));
@@ -242,15 +256,18 @@ fn open_audit_log(config: &ValidatedConfig) -> anyhow::Result<AuditLog> {
     })
 }
 
-async fn listen_for_redis(
+/// Returns the listener with its port.
+async fn listen_if_set(
     address: Option<SocketAddr>,
+    protocol: &str,
     flag: &str,
-) -> anyhow::Result<Option<(TcpListener, SocketAddr)>> {
+) -> anyhow::Result<Option<(TcpListener, u16)>> {
     let Some(address) = address else { return Ok(None) };
-    let listener = TcpListener::bind(address)
-        .await
-        .with_context(|| format!("cannot listen for Redis clients at {address}; choose another address with {flag}"))?;
-    Ok(Some((listener, address)))
+    let listener = TcpListener::bind(address).await.with_context(|| {
+        format!("cannot listen for {protocol} clients at {address}; choose another address with {flag}")
+    })?;
+    let number = listener.local_addr().unwrap_or(address).port();
+    Ok(Some((listener, number)))
 }
 
 /// Waits until one of these listeners fails, and says why.

@@ -20,6 +20,7 @@ const PEER_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST)
 const REDIS_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
 /// The conventional address for Redis Cluster clients.
 const REDIS_CLUSTER_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
+const MEMCACHED_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7701);
 /// The name in the examples of Sentinel and of its clients.
 const SENTINEL_NAME_DEFAULT: &str = "mymaster";
 const HEARTBEAT_MS_MIN: u64 = 10;
@@ -53,6 +54,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) redis: Option<SocketAddr>,
     /// Where to listen for Redis Cluster clients, if anywhere.
     pub(crate) redis_cluster: Option<SocketAddr>,
+    pub(crate) memcached: Option<SocketAddr>,
     pub(crate) redis_timeout: RedisTimeout,
     pub(crate) redis_split_multi_key: bool,
     pub(crate) redis_lease_reads: bool,
@@ -123,7 +125,7 @@ impl ConfigLayer {
             return Err(ConfigError::InvalidValue { key: "peer", value: peer.to_string(), allowed });
         }
         let mut taken = vec![http, peer];
-        let mut redis = |key, asked: Option<&str>, usual| {
+        let mut optional = |key, asked: Option<&str>, usual| {
             let Some(asked) = asked else { return Ok(None) };
             let address = parse_listen_address(key, Some(asked), usual, open)?;
             if taken.contains(&address) {
@@ -133,9 +135,9 @@ impl ConfigLayer {
             taken.push(address);
             Ok(Some(address))
         };
-        let (plain, cluster) = (self.redis.as_deref(), self.redis_cluster.as_deref());
-        let plain = redis("redis", plain, REDIS_CONVENTIONAL)?;
-        let redis_cluster = redis("redis_cluster", cluster, REDIS_CLUSTER_CONVENTIONAL)?;
+        let plain = optional("redis", self.redis.as_deref(), REDIS_CONVENTIONAL)?;
+        let redis_cluster = optional("redis_cluster", self.redis_cluster.as_deref(), REDIS_CLUSTER_CONVENTIONAL)?;
+        let memcached = optional("memcached", self.memcached.as_deref(), MEMCACHED_CONVENTIONAL)?;
         let http_advertise = parse_advertise_address("advertise_http", self.advertise_http.as_deref(), http)?;
         let peer_advertise = parse_advertise_address("advertise_peer", self.advertise_peer.as_deref(), peer)?;
         let redis_advertise = plain.map(|redis| self.redis_advertise(redis, http, &http_advertise)).transpose()?;
@@ -159,6 +161,7 @@ impl ConfigLayer {
             peer,
             redis: plain,
             redis_cluster,
+            memcached,
             redis_timeout,
             redis_split_multi_key: self.redis_split_multi_key.unwrap_or(false),
             redis_lease_reads: self.redis_lease_reads.unwrap_or(false),

@@ -17,6 +17,7 @@ impl ValidatedConfig {
             ("peer", self.peer.to_string()),
             ("redis", or_empty(self.redis)),
             ("redis_cluster", or_empty(self.redis_cluster)),
+            ("memcached", or_empty(self.memcached)),
             ("advertise_http", self.http_advertise.to_string()),
             ("advertise_peer", self.peer_advertise.to_string()),
             ("advertise_redis", or_empty(self.redis_advertise.as_ref())),
@@ -60,7 +61,7 @@ impl ValidatedConfig {
     pub(crate) fn is_unauthenticated(&self) -> bool {
         let is_exposed = |address: SocketAddr| !address.ip().to_canonical().is_loopback();
         let strict_tls = self.tls.as_ref().filter(|tls| !tls.optional);
-        let mut client_ports = [Some(self.http), self.redis, self.redis_cluster].into_iter().flatten();
+        let mut client_ports = [Some(self.http), self.redis, self.redis_cluster, self.memcached].into_iter().flatten();
         let clients = client_ports.any(is_exposed) && !strict_tls.is_some_and(|tls| tls.requires_client_certs);
         let peers = is_exposed(self.peer) && strict_tls.is_none();
         !self.token.is_set() && (clients || peers)

@@ -64,6 +64,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "listen address for [Redis Cluster clients](redis.md#ports), usually 127.0.0.1:7601; \
          use the same port offset from `http` on all nodes",
     ),
+    setting_with_flag(
+        "memcached",
+        "none",
+        "address",
+        "listen address for [memcached clients](reference/memcached.md), usually 127.0.0.1:7701",
+    ),
     setting_with_flag("advertise_http", "as `http`", "host:port", "address advertised to clients"),
     setting_with_flag("advertise_peer", "as `peer`", "host:port", "address advertised to peers"),
     setting_with_flag(

@@ -76,6 +76,10 @@ pub(crate) struct ConfigLayer {
     #[arg(long, value_name = "ADDR")]
     pub(crate) redis_cluster: Option<String>,
 
+    /// Listen address for memcached clients, usually 127.0.0.1:7701 [default: disabled]
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) memcached: Option<String>,
+
     /// HOST:PORT to advertise to clients [default: same as --http]
     #[arg(long, value_name = "ADDR")]
     pub(crate) advertise_http: Option<String>,
@@ -259,6 +263,7 @@ impl ConfigLayer {
             peer: self.peer.or(below.peer),
             redis: self.redis.or(below.redis),
             redis_cluster: self.redis_cluster.or(below.redis_cluster),
+            memcached: self.memcached.or(below.memcached),
             advertise_http: self.advertise_http.or(below.advertise_http),
             advertise_peer: self.advertise_peer.or(below.advertise_peer),
             advertise_redis: self.advertise_redis.or(below.advertise_redis),

@@ -35,6 +35,7 @@ pub(super) struct DevNode {
     pub(super) http: SocketAddr,
     pub(super) peer: SocketAddr,
     pub(super) redis: RedisPlainAndClusterAddrs,
+    pub(super) memcached: SocketAddr,
     pub(super) process: ServerProcess,
     command: Command,
     /// To its process, until that closes it.
@@ -50,7 +51,8 @@ impl DevNode {
         let mut command = Command::new(program);
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
-        command.arg("--dev-link");
+        let memcached = at(400);
+        command.arg(format!("--memcached={memcached}")).arg("--dev-link");
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
         }
@@ -61,7 +63,7 @@ impl DevNode {
         let scheme = if access.certificates.is_some() { "https" } else { "http" };
         let endpoint = format!("{scheme}://{http}");
         let process = ServerProcess::new(place.join(format!("n{id}.log")));
-        Self { id, endpoint, http, peer, redis, process, command, link: None, exit: None }
+        Self { id, endpoint, http, peer, redis, memcached, process, command, link: None, exit: None }
     }
 
     /// Names its ports that are already in use.
@@ -71,6 +73,7 @@ impl DevNode {
             (self.peer, "its peers"),
             (self.redis.any, "Redis clients"),
             (self.redis.cluster, "Redis cluster clients"),
+            (self.memcached, "memcached clients"),
         ];
         let taken = ports.into_iter().filter(|(address, _)| !is_port_free(*address));
         taken.map(|(address, what)| format!("port {} (node {}, for {what})", address.port(), self.id))

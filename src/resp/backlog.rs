@@ -26,10 +26,10 @@ const FULL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client's socket, which buffers input while a write is stuck.
 #[derive(Debug)]
-pub(super) struct ReadAheadStream<S> {
+pub(crate) struct ReadAheadStream<S> {
     stream: S,
     /// A client that has not logged in gets no memory.
-    pub(super) is_allowed: bool,
+    pub(crate) is_allowed: bool,
     /// All but the first and the last are about full.
     chunks: VecDeque<VecDeque<u8>>,
     memory: MemoryReservation,

@@ -33,12 +33,12 @@ pub(super) struct PipelinedCall {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RespShardBatchExecutor<'a> {
-    pub(super) client: &'a RedisClientInfo,
+pub(crate) struct RespShardBatchExecutor<'a> {
+    pub(crate) client: &'a RedisClientInfo,
     /// The node, acting for its user.
-    pub(super) node: &'a Node,
-    pub(super) consistency: ReadConsistency,
-    pub(super) tracking: Option<&'a ActiveTracking>,
+    pub(crate) node: &'a Node,
+    pub(crate) consistency: ReadConsistency,
+    pub(crate) tracking: Option<&'a ActiveTracking>,
 }
 
 /// Commands for one shard, in order.

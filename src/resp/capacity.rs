@@ -49,7 +49,7 @@ pub(super) struct RedisPortMemoryBudgets {
 
 /// A connection's reservations. Dropping it releases them and unregisters the client.
 #[derive(Debug)]
-pub(super) struct ConnectionMemory {
+pub(crate) struct ConnectionMemory {
     capacity: Arc<RedisPortMemoryBudgets>,
     clients: Arc<RedisClientRegistry>,
     client: Arc<RedisClientInfo>,
@@ -128,7 +128,7 @@ impl ConnectionMemory {
     }
 
     /// Whether all its commands are covered, and `bytes` more.
-    pub(super) fn input_reservation_has_room_for(&self, bytes: usize) -> bool {
+    pub(crate) fn input_reservation_has_room_for(&self, bytes: usize) -> bool {
         self.commands.has_overflow_permit() || self.unparked_bytes + self.command_bytes + bytes <= self.commands.bytes()
     }
 
@@ -140,7 +140,7 @@ impl ConnectionMemory {
     }
 
     /// Waits until `bytes` more are reserved for commands.
-    pub(super) async fn reserve_input(&mut self, bytes: usize) -> Result<(), RedisClientDisconnected> {
+    pub(crate) async fn reserve_input(&mut self, bytes: usize) -> Result<(), RedisClientDisconnected> {
         let total = self.unparked_bytes + self.command_bytes + bytes + COMMAND_HEADROOM_BYTES;
         resize_reservation(&mut self.commands, total, &self.client).await
     }
@@ -152,7 +152,7 @@ impl ConnectionMemory {
 
     /// Releases the commands that have run. Still counted are the next one, as far as it is parsed, and the part of an
     /// open transaction that is not parked.
-    pub(super) fn release_commands(&mut self, partial_bytes: usize, unparked_bytes: usize) {
+    pub(crate) fn release_commands(&mut self, partial_bytes: usize, unparked_bytes: usize) {
         (self.command_bytes, self.unparked_bytes) = (0, unparked_bytes);
         self.blocked.try_resize(0);
         // If this fails, the connection waits for room before it reads on.
@@ -211,7 +211,7 @@ impl ConnectionMemory {
     }
 
     /// Records that the node waited so long for the client to send or read so many bytes.
-    pub(super) fn update_slow_client_allowance(&mut self, bytes: usize, waited: Duration) {
+    pub(crate) fn update_slow_client_allowance(&mut self, bytes: usize, waited: Duration) {
         if self.is_empty() {
             self.stall_allowance = SlowClientTimeBudget::INITIAL;
         } else {
@@ -220,7 +220,7 @@ impl ConnectionMemory {
     }
 
     /// Whether the client is too slow with memory that others wait for.
-    pub(super) fn is_slow_and_blocking_others(&self) -> bool {
+    pub(crate) fn is_slow_and_blocking_others(&self) -> bool {
         self.stall_allowance.is_exhausted() && self.holds_memory_others_wait_for()
     }
 }

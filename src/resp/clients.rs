@@ -23,12 +23,12 @@ use crate::access::DEFAULT_USER;
 /// The client disconnected, or its connection must close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client has gone")]
-pub(super) struct RedisClientDisconnected;
+pub(crate) struct RedisClientDisconnected;
 
 type ClientFilter = Box<dyn Fn(&RedisClientInfo) -> bool>;
 
 #[derive(Debug)]
-pub(super) struct RedisClientRegistry {
+pub(crate) struct RedisClientRegistry {
     /// Times are counted from here, in milliseconds.
     began: Instant,
     connected: Mutex<BTreeMap<u64, Arc<RedisClientInfo>>>,
@@ -36,7 +36,7 @@ pub(super) struct RedisClientRegistry {
 }
 
 #[derive(Debug)]
-pub(super) struct RedisClientInfo {
+pub(crate) struct RedisClientInfo {
     pub(super) id: u64,
     address: SocketAddr,
     local: SocketAddr,
@@ -51,10 +51,10 @@ pub(super) struct RedisClientInfo {
 
 /// A client's self-reported details and last command.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RedisClientDetails {
+pub(crate) struct RedisClientDetails {
     pub(super) name: Bytes,
     /// The authenticated user, if any.
-    pub(super) user: Option<String>,
+    pub(crate) user: Option<String>,
     pub(super) library: Bytes,
     pub(super) library_version: Bytes,
     pub(super) protocol: u8,
@@ -82,7 +82,7 @@ impl Default for RedisClientRegistry {
 }
 
 impl RedisClientRegistry {
-    pub(super) fn register(&self, address: SocketAddr, local: SocketAddr) -> Arc<RedisClientInfo> {
+    pub(crate) fn register(&self, address: SocketAddr, local: SocketAddr) -> Arc<RedisClientInfo> {
         let now = self.now_ms();
         let client = Arc::new(RedisClientInfo {
             id: self.last_id.fetch_add(1, Relaxed) + 1,
@@ -108,11 +108,11 @@ impl RedisClientRegistry {
         self.lock_clients().get(&id).cloned()
     }
 
-    pub(super) fn connected_count(&self) -> usize {
+    pub(crate) fn connected_count(&self) -> usize {
         self.lock_clients().len()
     }
 
-    pub(super) fn connections_ever_accepted(&self) -> u64 {
+    pub(crate) fn connections_ever_accepted(&self) -> u64 {
         self.last_id.load(Relaxed)
     }
 
@@ -124,7 +124,7 @@ impl RedisClientRegistry {
         }
     }
 
-    pub(super) fn touch_last_request_time(&self, client: &RedisClientInfo) {
+    pub(crate) fn touch_last_request_time(&self, client: &RedisClientInfo) {
         client.last_request_at.store(self.now_ms(), Relaxed);
     }
 
@@ -159,12 +159,12 @@ impl RedisClientRegistry {
         Ok(report_reply(&lines))
     }
 
-    pub(super) fn client_views(&self) -> Vec<ClientView> {
+    pub(super) fn client_views(&self, protocol: ClientProtocol) -> Vec<ClientView> {
         let now = self.now_ms();
         let view = |client: &Arc<RedisClientInfo>| {
             let details = client.lock_details();
             ClientView {
-                protocol: ClientProtocol::Redis,
+                protocol,
                 address: client.address.to_string(),
                 user: details.user.clone(),
                 name: Some(details.name.escape_ascii().to_string()).filter(|name| !name.is_empty()),
@@ -267,11 +267,11 @@ impl RedisClientRegistry {
 }
 
 impl RedisClientInfo {
-    pub(super) fn lock_details(&self) -> MutexGuard<'_, RedisClientDetails> {
+    pub(crate) fn lock_details(&self) -> MutexGuard<'_, RedisClientDetails> {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 

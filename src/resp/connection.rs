@@ -23,7 +23,7 @@ use super::port::RedisPortState;
 use super::recycle::recycle_list;
 use super::session::RedisSession;
 use super::traffic::CountedStream;
-use super::wire::BufferedRedisConnection;
+use super::wire::{BufferedRedisConnection, RequestParser};
 
 const PIPELINE_TOO_LONG: Failure = Failure::custom(
     "ERR the pipeline exceeds the memory for commands that wait: neither this command nor any later one was executed; \
@@ -34,21 +34,24 @@ pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, cl
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let held = ConnectionMemory::new(&port.capacity, &port.clients, &client);
-    let stream = CountedStream { stream, counters: &port.traffic };
-    let read_ahead_bytes = Arc::default();
-    let stream = ReadAheadStream::new(stream, port.capacity.new_backlog_reservation(), Arc::clone(&read_ahead_bytes));
-    let mut wire = BufferedRedisConnection::new(
-        stream,
-        Arc::clone(&client),
-        held,
-        port.timeout.closes_connection,
-        read_ahead_bytes,
-    );
+    let mut wire = open_wire(stream, &port, &client);
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
     }
+}
+
+/// Gives a socket its buffers and its share of the port's memory.
+pub(crate) fn open_wire<'a, S: AsyncRead + Unpin>(
+    stream: S,
+    port: &'a RedisPortState,
+    client: &Arc<RedisClientInfo>,
+) -> BufferedRedisConnection<ReadAheadStream<CountedStream<'a, S>>> {
+    let held = ConnectionMemory::new(&port.capacity, &port.clients, client);
+    let stream = CountedStream { stream, counters: &port.traffic };
+    let read_ahead_bytes = Arc::default();
+    let stream = ReadAheadStream::new(stream, port.capacity.new_backlog_reservation(), Arc::clone(&read_ahead_bytes));
+    BufferedRedisConnection::new(stream, Arc::clone(client), held, port.timeout.closes_connection, read_ahead_bytes)
 }
 
 async fn serve_commands<S>(
@@ -85,7 +88,7 @@ where
         }
         let deadline = session.login_deadline;
         if !wire.replies.is_empty() {
-            wire.unmask_errors_if_pipeline_ends(&parser).await;
+            wire.unmask_errors_if_pipeline_ends(parser.is_idle()).await;
             with_login_deadline(deadline, || wire.send_replies(0)).await?;
         } else if was_silent && wire.stream.has_overflowed() {
             tracing::warn!(address = %wire.client.address(), "a pipeline exceeded the memory for commands that wait");
@@ -135,7 +138,7 @@ async fn wait_for_input<S: AsyncRead + Unpin>(
 }
 
 /// Runs a step, unless the login deadline passes first. A future passed by value would be copied twice.
-async fn with_login_deadline<F: Future<Output = Result<(), RedisClientDisconnected>>>(
+pub(crate) async fn with_login_deadline<F: Future<Output = Result<(), RedisClientDisconnected>>>(
     deadline: Option<Instant>,
     step: impl FnOnce() -> F,
 ) -> Result<(), RedisClientDisconnected> {

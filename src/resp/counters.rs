@@ -20,16 +20,16 @@ const ERROR_CODE_BYTES_MAX: usize = 32;
 
 /// Counters for each thread, so that commands on different threads share no lock.
 #[derive(Debug)]
-pub(super) struct PerThreadCounters(Box<[Mutex<CommandCounters>]>);
+pub(crate) struct PerThreadCounters(Box<[Mutex<CommandCounters>]>);
 
 #[derive(Debug)]
-pub(super) struct CommandCounters {
+pub(crate) struct CommandCounters {
     /// Indexed by operation number, from 1.
     commands: Vec<CommandLatencyStats>,
     /// Commands handled by the connection itself, by name.
     connection_commands: BTreeMap<&'static str, CommandLatencyStats>,
-    hits: u64,
-    misses: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
     pub(super) failures: u64,
     /// Those by error code.
     pub(super) failures_by_code: BTreeMap<String, u64>,
@@ -50,19 +50,19 @@ impl PerThreadCounters {
         Self((0..threads).map(|_| Mutex::default()).collect())
     }
 
-    pub(super) fn of_this_thread(&self) -> MutexGuard<'_, CommandCounters> {
+    pub(crate) fn of_this_thread(&self) -> MutexGuard<'_, CommandCounters> {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
         lock(&self.0[THREAD.with(|thread| *thread) % self.0.len()])
     }
 
-    pub(super) fn sum(&self) -> CommandCounters {
+    pub(crate) fn sum(&self) -> CommandCounters {
         let mut sum = CommandCounters::default();
         self.0.iter().for_each(|counters| sum.add(&lock(counters)));
         sum
     }
 
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.iter().for_each(|counters| *lock(counters) = CommandCounters::default());
     }
 }
@@ -118,7 +118,7 @@ impl CommandCounters {
     }
 
     /// Counts a command that was refused before it ran.
-    pub(super) fn count_rejection(&mut self, name: &[u8], why: &Failure) {
+    pub(crate) fn count_rejection(&mut self, name: &[u8], why: &Failure) {
         self.count_failure(why);
         if let Some((number, _)) = CommandSpec::by_name(name) {
             self.commands[usize::from(number)].rejected += 1;
@@ -181,7 +181,7 @@ impl CommandCounters {
         counted.map(|(name, counted)| (name.to_ascii_lowercase(), counted))
     }
 
-    pub(super) fn calls_by_name(&self) -> impl Iterator<Item = (String, u64)> {
+    pub(crate) fn calls_by_name(&self) -> impl Iterator<Item = (String, u64)> {
         self.called_commands().map(|(name, counted)| (name, counted.calls + counted.rejected))
     }
 

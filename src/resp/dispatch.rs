@@ -26,7 +26,7 @@ use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, Connection
 use super::commands::{COMMANDS, add_modifier, is_memory_stats, memory_stats};
 use super::monitor;
 use super::parser::RespRequest;
-use super::pipeline::{CommandPipeline, ReplyBudgetExhausted};
+use super::pipeline::CommandPipeline;
 use super::pop;
 use super::publish::{PendingPublish, is_publish};
 use super::reply::is_definitely_not_applied;
@@ -192,15 +192,7 @@ impl RedisSession {
                 wire.memory.reserve_replies_or_overdraw(pipeline.buffered_reply_bytes() + wire.replies.len());
                 continue;
             }
-            wire.send_if_large(kept).await?;
-            let mut in_flight =
-                wire.memory.reserve_in_flight_reply_bytes(|| pipeline.reply_bound_from_first_write()).await;
-            if wire.memory.is_shared_reply_pool_overdrawn()
-                && let Some(bytes) = pipeline.cap_round_at_large_reply()
-            {
-                in_flight = None;
-                wire.memory.reserve_replies(pipeline.buffered_reply_bytes() + bytes).await?;
-            }
+            let in_flight = pipeline.reserve_round(wire).await?;
             let sender = RespShardBatchExecutor { client: &self.client, node: &self.login.node, consistency, tracking };
             let round = {
                 let round = pin!(pipeline.execute_round(&self.port, sender, &mut wire.memory));
@@ -209,10 +201,7 @@ impl RedisSession {
             drop(in_flight);
             wire.has_written |= pipeline.has_written();
             pipeline.write_replies(&mut wire.replies, self.protocol);
-            if let Err(ReplyBudgetExhausted(bytes)) = round {
-                wire.send_replies(pipeline.buffered_reply_bytes()).await?;
-                wire.memory.reserve_replies(pipeline.buffered_reply_bytes() + bytes).await?;
-            }
+            pipeline.make_room_after_round(round, wire).await?;
         }
         pipeline.write_replies(&mut wire.replies, self.protocol);
         Ok(())

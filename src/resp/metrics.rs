@@ -1,4 +1,4 @@
-//! What a node's Redis ports report to Prometheus and to the HTTP API, together.
+//! What a node's Redis and memcached ports report to Prometheus and to the HTTP API, together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use steadfast_cli::api::activity::{ClientView, SlowRequest};
+use steadfast_cli::api::activity::{ClientProtocol, ClientView, SlowRequest};
 use steadfast_raft::latency::LatencyHistogram;
 
 use super::counters::CommandCounters;
@@ -32,15 +32,24 @@ impl RedisPorts {
     }
 
     pub(crate) fn clients(&self) -> impl Iterator<Item = ClientView> {
-        self.0.iter().flat_map(|port| port.clients.client_views())
+        self.0.iter().flat_map(|port| port.clients.client_views(port.protocol))
     }
 
     pub(crate) fn slow_requests(&self) -> impl Iterator<Item = SlowRequest> {
-        self.0.iter().flat_map(|port| port.slow_commands().slow_requests())
+        self.0.iter().flat_map(|port| port.slow_commands().slow_requests(port.protocol))
     }
 
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
-        let (registry, counters) = (registry.sub_registry_with_prefix("steadfast_redis"), self.counters());
+        for (protocol, prefix) in
+            [(ClientProtocol::Redis, "steadfast_redis"), (ClientProtocol::Memcached, "steadfast_memcached")]
+        {
+            let ports = self.0.iter().filter(|port| port.protocol == protocol).cloned();
+            Self(ports.collect()).register_sums(registry.sub_registry_with_prefix(prefix));
+        }
+    }
+
+    fn register_sums(&self, registry: &mut Registry) {
+        let counters = self.counters();
         registry.register("commands", "Commands received", labelled("command", counters.calls_by_name()));
         registry.register("errors", "Error replies", labelled("code", counters.failures_by_code.clone()));
         let help = "Latency of commands on data, without the time that they block";

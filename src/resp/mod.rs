@@ -29,16 +29,27 @@
 //!   commands     the table of the commands that are not data operations, and their handlers
 //!     command      how one is declared, checked and run
 //! ```
+//!
+//! The [memcached port](crate::memcached) runs its requests through the same `wire`, `pipeline` and `port`.
 
 use std::io;
 use std::sync::Arc;
 
 use tokio::io::AsyncWriteExt;
 
+pub(crate) use self::batch::RespShardBatchExecutor;
+pub(crate) use self::clients::{RedisClientDisconnected, RedisClientInfo};
 pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
-pub(crate) use self::commands::normalize_acl_command_rule;
+pub(crate) use self::commands::{flush_keys, normalize_acl_command_rule};
+pub(crate) use self::connection::{open_wire, with_login_deadline};
 pub(crate) use self::metrics::{RedisPorts, RedisTotals};
+pub(crate) use self::pipeline::{CommandPipeline, LargeRead};
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};
+pub(crate) use self::recycle::recycle_list;
+pub(crate) use self::reply::ReplyBuffer;
+pub(crate) use self::session::LOGIN_TIMEOUT;
+pub(crate) use self::stream::{next_reply_page, open_large_read};
+pub(crate) use self::wire::{BufferedRedisConnection, RequestParser};
 use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
 use crate::tls::MaybeTlsStream;
 
@@ -87,20 +98,7 @@ impl ClientProtocolServer for RedisPortState {
         socket: AcceptedSocket,
         slot: ConnectionSlot,
     ) -> impl Future<Output = ()> + Send + 'static {
-        // Registered before its task runs, so that draining cannot miss it.
-        let client = self.clients.register(socket.remote, socket.local);
-        async move {
-            let _slot = slot;
-            match socket.configure_and_handshake(session::LOGIN_TIMEOUT, client.wait_for_close()).await {
-                Some((stream, false)) => return connection::serve_connection(stream, self, client).await,
-                Some((stream, true)) => {
-                    let told = send_tls_required_error(stream).await;
-                    tracing::debug!(?told, address = %client.address(), "a client speaks no TLS");
-                }
-                None => {}
-            }
-            self.clients.unregister(&client);
-        }
+        self.handshake_and_serve(socket, slot, TLS_REQUIRED_ERROR, connection::serve_connection)
     }
 
     fn begin_draining(&self) {
@@ -108,10 +106,36 @@ impl ClientProtocolServer for RedisPortState {
     }
 }
 
-async fn send_tls_required_error(mut stream: MaybeTlsStream) -> io::Result<()> {
+impl RedisPortState {
+    /// Returns the task of a connection, which `serve` takes over after the TLS handshake.
+    pub(crate) fn handshake_and_serve<F: Future<Output = ()> + Send>(
+        self: Arc<Self>,
+        socket: AcceptedSocket,
+        slot: ConnectionSlot,
+        tls_required_error: &'static [u8],
+        serve: impl FnOnce(MaybeTlsStream, Arc<Self>, Arc<RedisClientInfo>) -> F + Send,
+    ) -> impl Future<Output = ()> + Send {
+        // Registered before its task runs, so that draining cannot miss it.
+        let client = self.clients.register(socket.remote, socket.local);
+        async move {
+            let _slot = slot;
+            match socket.configure_and_handshake(LOGIN_TIMEOUT, client.wait_for_close()).await {
+                Some((stream, false)) => return serve(stream, self, client).await,
+                Some((stream, true)) => {
+                    let told = send_error(stream, tls_required_error).await;
+                    tracing::debug!(?told, address = %client.address(), "a client speaks no TLS");
+                }
+                None => {}
+            }
+            self.clients.unregister(&client);
+        }
+    }
+}
+
+async fn send_error(mut stream: MaybeTlsStream, error: &[u8]) -> io::Result<()> {
     // Closing a socket with unread bytes resets it, which can lose the reply.
     read_via_shared_buffer(&mut stream, |_| {}).await?;
-    stream.write_all(TLS_REQUIRED_ERROR).await?;
+    stream.write_all(error).await?;
     stream.shutdown().await
 }
 

@@ -14,6 +14,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::limits::RequestLimits;
 use steadfast_state::commands::args::parse_integer;
 
+use super::wire::RequestParser;
+
 /// Longest line: a length header or an inline command.
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Longest argument that is discarded; announcing a longer one closes the connection.
@@ -73,14 +75,11 @@ pub(super) struct RespParser {
     searched: usize,
 }
 
-impl RespParser {
-    pub(super) fn new(limits: RequestLimits) -> Self {
-        Self { limits, ..Self::default() }
-    }
+impl RequestParser for RespParser {
+    type Request = RespRequest;
+    type Error = RespProtocolError;
 
-    /// Parses the next command from the front of `input`. `None`: more input is needed, or more than `room_bytes` of
-    /// memory: see [`RespParser::command_memory_needed`].
-    pub(super) fn parse_next(
+    fn parse_next(
         &mut self,
         input: &mut BytesMut,
         needs_login: bool,
@@ -111,19 +110,27 @@ impl RespParser {
         }
     }
 
-    /// Returns the bytes missing from the current argument, if known, so that they can be reserved at once.
-    pub(super) fn missing_bytes(&self) -> usize {
+    fn request_memory_bytes(request: &RespRequest) -> usize {
+        if let RespRequest::Command(args) = request { args_memory_bytes(args) } else { 0 }
+    }
+
+    fn command_memory_needed(&self) -> usize {
+        self.command_memory_needed.max(self.held_bytes())
+    }
+
+    fn missing_bytes(&self) -> usize {
         self.missing_bytes
+    }
+}
+
+impl RespParser {
+    pub(super) fn new(limits: RequestLimits) -> Self {
+        Self { limits, ..Self::default() }
     }
 
     /// Returns the memory that the current command takes so far.
     pub(super) fn held_bytes(&self) -> usize {
         if self.args.is_empty() { 0 } else { command_memory_bytes(self.args.len(), self.bytes) }
-    }
-
-    /// Returns the memory that it needs to go on.
-    pub(super) fn command_memory_needed(&self) -> usize {
-        self.command_memory_needed.max(self.held_bytes())
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -24,20 +24,23 @@ use steadfast_raft::service::large_replies::MgetItem;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
+use tokio::io::AsyncWrite;
 
 use super::batch::{
     PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_acl_or_space_refusal,
 };
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
+use super::clients::RedisClientDisconnected;
 use super::port::RedisPortState;
 use super::recycle::recycle_list;
 use super::reply::{ReplyBuffer, RespVersion};
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
-use crate::listener::SMALL_BYTES;
+use super::wire::BufferedRedisConnection;
+use crate::listener::{MemoryReservation, SMALL_BYTES};
 
 /// Commands awaiting their replies, in order.
 #[derive(Debug)]
-pub(super) struct CommandPipeline {
+pub(crate) struct CommandPipeline {
     /// Commands not yet executed, ordered by position.
     waiting: Vec<PipelinedCall>,
     /// Results by position, until they are sent.
@@ -61,7 +64,7 @@ type ExecutedBatches = SmallVec<[(ShardBatch, ShardBatchOutcome); 1]>;
 
 /// A read that must be streamed.
 #[derive(Debug)]
-pub(super) enum LargeRead {
+pub(crate) enum LargeRead {
     Call(RedisCall),
     /// An `MGET` that was split: one of its parts, and its keys. Those already read must not be read again, since later
     /// commands may have changed them.
@@ -78,7 +81,7 @@ enum PipelinedReplyShape {
 
 /// The reply budget is exhausted. Reserving this many bytes guarantees at least one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ReplyBudgetExhausted(pub(super) usize);
+pub(crate) struct ReplyBudgetExhausted(pub(super) usize);
 
 impl Default for CommandPipeline {
     fn default() -> Self {
@@ -98,7 +101,7 @@ impl Default for CommandPipeline {
 
 impl CommandPipeline {
     /// Makes it as new, for a connection's next commands.
-    pub(super) fn recycle(&mut self) {
+    pub(crate) fn recycle(&mut self) {
         let Self { mut waiting, mut results, replies, mut lent_calls, .. } = std::mem::take(self);
         let mut replies = Vec::from(replies);
         recycle_list(&mut waiting);
@@ -109,7 +112,7 @@ impl CommandPipeline {
     }
 
     /// Adds a call that names keys.
-    pub(super) fn push_call(&mut self, call: RedisCall) {
+    pub(crate) fn push_call(&mut self, call: RedisCall) {
         self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), call.null_arrays()));
         self.enqueue(call, Vec::new());
     }
@@ -133,7 +136,7 @@ impl CommandPipeline {
         self.results.push(None);
     }
 
-    pub(super) fn is_executed(&self) -> bool {
+    pub(crate) fn is_executed(&self) -> bool {
         self.waiting.is_empty()
     }
 
@@ -142,19 +145,47 @@ impl CommandPipeline {
         self.has_written
     }
 
-    pub(super) fn buffered_reply_bytes(&self) -> usize {
+    pub(crate) fn buffered_reply_bytes(&self) -> usize {
         self.buffered_reply_bytes
     }
 
+    /// Waits until the replies of the next round have memory. The reservation must be dropped once it has run.
+    pub(crate) async fn reserve_round(
+        &mut self,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+    ) -> Result<Option<MemoryReservation>, RedisClientDisconnected> {
+        wire.send_if_large(self.buffered_reply_bytes).await?;
+        let in_flight = wire.memory.reserve_in_flight_reply_bytes(|| self.reply_bound_from_first_write()).await;
+        if wire.memory.is_shared_reply_pool_overdrawn()
+            && let Some(bytes) = self.cap_round_at_large_reply()
+        {
+            drop(in_flight);
+            wire.memory.reserve_replies(self.buffered_reply_bytes + bytes).await?;
+            return Ok(None);
+        }
+        Ok(in_flight)
+    }
+
+    /// If a round has found no memory for its replies, sends those written so far, and waits for some.
+    pub(crate) async fn make_room_after_round(
+        &self,
+        round: Result<(), ReplyBudgetExhausted>,
+        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        let Err(ReplyBudgetExhausted(bytes)) = round else { return Ok(()) };
+        wire.send_replies(self.buffered_reply_bytes).await?;
+        wire.memory.reserve_replies(self.buffered_reply_bytes + bytes).await
+    }
+
     /// Estimates the replies that the next round can get from the log, up to those of one batch.
-    pub(super) fn reply_bound_from_first_write(&self) -> usize {
+    fn reply_bound_from_first_write(&self) -> usize {
         let logged = self.waiting.iter().skip_while(|command| !command.writes);
         logged.map(PipelinedCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
     /// Prepares a round while the reply budget is overdrawn. A reply from the log cannot be dropped, so a command whose
     /// reply may be large does not share a round with writes. Returns the bytes to reserve, if one runs next.
-    pub(super) fn cap_round_at_large_reply(&mut self) -> Option<usize> {
+    fn cap_round_at_large_reply(&mut self) -> Option<usize> {
         let first_write = self.waiting.iter().position(|command| command.writes)?;
         let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
         self.round_commands_max = self.round_commands_max.min((first_write + long).max(1));
@@ -162,7 +193,7 @@ impl CommandPipeline {
     }
 
     /// Executes the commands that can run now.
-    pub(super) async fn execute_round(
+    pub(crate) async fn execute_round(
         &mut self,
         port: &RedisPortState,
         sender: RespShardBatchExecutor<'_>,
@@ -356,7 +387,7 @@ impl CommandPipeline {
     }
 
     /// Removes the read that must be streamed, once its reply is the next. Returns an error instead if a part failed.
-    pub(super) fn take_large_read(&mut self) -> Option<Result<LargeRead, Failure>> {
+    pub(crate) fn take_large_read(&mut self) -> Option<Result<LargeRead, Failure>> {
         let at = self.large_read_at?;
         // It may have failed with an earlier command of its shard.
         if self.waiting.binary_search_by_key(&at, |command| command.position).is_err() {
@@ -391,28 +422,31 @@ impl CommandPipeline {
     pub(super) fn write_replies(&mut self, to: &mut ReplyBuffer, protocol: RespVersion) {
         // Large values are not copied.
         to.reserve(self.buffered_reply_bytes.min(SMALL_BYTES) + 8 * self.replies.len());
-        while let Some(reply) = self.replies.front() {
-            let output = match reply {
-                PipelinedReplyShape::Single(place, nulls) => match self.results[*place].take() {
-                    Some(mut output) => {
-                        self.buffered_reply_bytes -= output.approx_bytes();
-                        nulls.mark(&mut output);
-                        output
-                    }
-                    None => return,
-                },
-                PipelinedReplyShape::Merged(merge, parts) => {
-                    let parts = &mut self.results[parts.clone()];
-                    if parts.iter().any(Option::is_none) {
-                        return;
-                    }
-                    let parts: Vec<_> = parts.iter_mut().filter_map(Option::take).collect();
-                    self.buffered_reply_bytes -= parts.iter().map(RedisReply::approx_bytes).sum::<usize>();
-                    merge.merge(parts)
-                }
-            };
+        while let Some(output) = self.next_reply() {
             to.put(&output, protocol);
-            self.replies.pop_front();
         }
+    }
+
+    /// Takes the next reply, if its command has completed.
+    pub(crate) fn next_reply(&mut self) -> Option<RedisReply> {
+        let output = match self.replies.front()? {
+            PipelinedReplyShape::Single(place, nulls) => {
+                let mut output = self.results[*place].take()?;
+                self.buffered_reply_bytes -= output.approx_bytes();
+                nulls.mark(&mut output);
+                output
+            }
+            PipelinedReplyShape::Merged(merge, parts) => {
+                let parts = &mut self.results[parts.clone()];
+                if parts.iter().any(Option::is_none) {
+                    return None;
+                }
+                let parts: Vec<_> = parts.iter_mut().filter_map(Option::take).collect();
+                self.buffered_reply_bytes -= parts.iter().map(RedisReply::approx_bytes).sum::<usize>();
+                merge.merge(parts)
+            }
+        };
+        self.replies.pop_front();
+        Some(output)
     }
 }

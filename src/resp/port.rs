@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use steadfast_cli::api::activity::ClientProtocol;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
@@ -33,6 +34,7 @@ use crate::slow_request::RequestTiming;
 /// Most keys that blocked clients wait for, per connection that the port allows.
 const WAITS_PER_CONNECTION: usize = 10;
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+const TOO_MANY_MEMCACHED_CLIENTS: &[u8] = b"ERROR Too many open connections\r\n";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RedisPortSettings<'a> {
@@ -45,18 +47,20 @@ pub(crate) struct RedisPortSettings<'a> {
 
 #[derive(Debug)]
 pub(crate) struct RedisPortState {
+    /// That of Redis, or of memcached.
+    pub(super) protocol: ClientProtocol,
     /// The node, with full rights. Client requests use the node handle of their login.
-    pub(super) node: Node,
-    pub(super) authenticator: Arc<Authenticator>,
+    pub(crate) node: Node,
+    pub(crate) authenticator: Arc<Authenticator>,
     /// How cluster clients find the other nodes, if it serves them.
     pub(super) cluster: Option<HttpToRedisClusterPortOffset>,
     /// Present on the plain port.
     pub(super) sentinel: Option<Arc<Sentinel>>,
     pub(super) monitors: Arc<MonitorRegistry>,
-    pub(super) traffic: TrafficCounters,
-    pub(super) number: u16,
-    pub(super) clients: Arc<RedisClientRegistry>,
-    pub(super) connections: Arc<ConnectionTable>,
+    pub(crate) traffic: TrafficCounters,
+    pub(crate) number: u16,
+    pub(crate) clients: Arc<RedisClientRegistry>,
+    pub(crate) connections: Arc<ConnectionTable>,
     pub(super) wait_queues: Arc<BlockedClientQueues>,
     pub(super) capacity: Arc<RedisPortMemoryBudgets>,
     pub(super) tracking: Arc<TrackingTable>,
@@ -65,8 +69,8 @@ pub(crate) struct RedisPortState {
     pub(crate) splits_multi_key: bool,
     /// How a new connection reads: linearizably, or by lease.
     pub(crate) consistency: ReadConsistency,
-    pub(super) began: Instant,
-    pub(super) counters: PerThreadCounters,
+    pub(crate) began: Instant,
+    pub(crate) counters: PerThreadCounters,
     slow_commands: Mutex<SlowCommands>,
     /// Quicker commands are not among those, and need not take their lock.
     slow_from_us: AtomicU64,
@@ -79,14 +83,26 @@ impl RedisPortState {
         number: u16,
         settings: RedisPortSettings<'_>,
     ) -> Self {
+        Self::for_protocol(ClientProtocol::Redis, node, authenticator, number, settings)
+    }
+
+    pub(crate) fn for_protocol(
+        protocol: ClientProtocol,
+        node: &Node,
+        authenticator: Arc<Authenticator>,
+        number: u16,
+        settings: RedisPortSettings<'_>,
+    ) -> Self {
         let RedisPortSettings { cluster, files, memory, timeout } = settings;
-        let connections = ConnectionTable::new(files, memory, ConnectionLimitPolicy::Reject(TOO_MANY_CLIENTS));
+        let refusal = if protocol == ClientProtocol::Memcached { TOO_MANY_MEMCACHED_CLIENTS } else { TOO_MANY_CLIENTS };
+        let connections = ConnectionTable::new(files, memory, ConnectionLimitPolicy::Reject(refusal));
         let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
         // Cluster clients get redirects.
         let route = if cluster.is_some() { ForwardingMode::Redirect } else { ForwardingMode::Proxy };
         let capacity = Arc::new(RedisPortMemoryBudgets::new(memory, node.unread_reply_bytes()));
         let mut slow_commands = SlowCommands::default();
         Self {
+            protocol,
             node: node.with_forwarding(route),
             authenticator,
             cluster,
@@ -109,8 +125,13 @@ impl RedisPortState {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.capacity.held_bytes()
+    }
+
     /// Returns the deadline of a command that starts now.
-    pub(super) fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout.duration
     }
 

@@ -14,7 +14,7 @@ pub(super) fn recycle_buffer(buffer: &mut BytesMut) {
 }
 
 /// Empties a list, and frees it if it is large.
-pub(super) fn recycle_list<T>(list: &mut Vec<T>) {
+pub(crate) fn recycle_list<T>(list: &mut Vec<T>) {
     list.clear();
     if KEPT_BYTES_MAX < list.capacity() * size_of::<T>() {
         *list = Vec::new();

@@ -31,7 +31,7 @@ pub(super) enum RespVersion {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ReplyBuffer {
+pub(crate) struct ReplyBuffer {
     pieces: VecDeque<Bytes>,
     /// The bytes of `pieces`.
     bytes: usize,
@@ -164,8 +164,13 @@ impl ReplyBuffer {
         self.last.put_slice(b"\r\n");
     }
 
+    /// Appends bytes, without a copy if they are many.
+    pub(crate) fn put_value(&mut self, bytes: Bytes) {
+        if bytes.len() < SHARED_BYTES_MIN { self.put_raw(&bytes) } else { self.put_shared(bytes) }
+    }
+
     /// Appends bytes that are encoded already.
-    pub(super) fn put_raw(&mut self, bytes: &[u8]) {
+    pub(crate) fn put_raw(&mut self, bytes: &[u8]) {
         self.last.put_slice(bytes);
     }
 
@@ -181,7 +186,16 @@ impl ReplyBuffer {
     }
 
     fn put_number(&mut self, kind: u8, number: i64) {
-        let (mut digits, mut at, mut rest) = ([0; 20], 20, number.unsigned_abs());
+        self.last.put_u8(kind);
+        if number < 0 {
+            self.last.put_u8(b'-');
+        }
+        self.put_decimal(number.unsigned_abs());
+        self.last.put_slice(b"\r\n");
+    }
+
+    pub(crate) fn put_decimal(&mut self, number: u64) {
+        let (mut digits, mut at, mut rest) = ([0; 20], 20, number);
         loop {
             at -= 1;
             digits[at] = b'0' + u8::try_from(rest % 10).expect("a digit");
@@ -190,12 +204,7 @@ impl ReplyBuffer {
                 break;
             }
         }
-        self.last.put_u8(kind);
-        if number < 0 {
-            self.last.put_u8(b'-');
-        }
         self.last.put_slice(&digits[at..]);
-        self.last.put_slice(b"\r\n");
     }
 
     fn put_text(&mut self, kind: u8, text: &str) {

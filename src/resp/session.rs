@@ -17,7 +17,7 @@ use super::transaction::MultiState;
 use crate::access::ClientLogin;
 
 /// Timeout for the TLS handshake and login, so that unauthenticated clients cannot take all connections.
-pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct RedisSession {

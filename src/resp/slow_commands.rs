@@ -158,11 +158,10 @@ impl SlowCommands {
     }
 
     /// Returns the latest slow commands, as many as there are by default.
-    pub(super) fn slow_requests(&self) -> Vec<SlowRequest> {
+    pub(super) fn slow_requests(&self, protocol: ClientProtocol) -> Vec<SlowRequest> {
         let text = |arg: &Bytes| str::from_utf8(arg).map_or_else(|_| arg.escape_ascii().to_string(), str::to_owned);
-        let to_wire = |it: &SlowlogEntry| {
-            it.timing.to_wire(ClientProtocol::Redis, it.args.iter().map(text).collect(), it.address.clone())
-        };
+        let to_wire =
+            |it: &SlowlogEntry| it.timing.to_wire(protocol, it.args.iter().map(text).collect(), it.address.clone());
         self.slow.iter().take(SLOWLOG_LEN_DEFAULT).map(to_wire).collect()
     }
 

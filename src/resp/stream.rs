@@ -17,7 +17,7 @@ use super::wire::BufferedRedisConnection;
 /// Memory for a page, the one that it is cut from, and its encoding.
 const PAGE_MEMORY_BYTES: usize = 4 * limits::REPLY_PAGE_BYTES;
 
-pub(super) async fn open_large_read(
+pub(crate) async fn open_large_read(
     read: LargeRead,
     node: &Node,
     consistency: ReadConsistency,
@@ -48,11 +48,7 @@ pub(super) async fn send_streamed(
     };
     let mut begun = Vec::new();
     loop {
-        wire.memory.reserve_replies(kept + PAGE_MEMORY_BYTES).await?;
-        let page = stream.next_page().await.map_err(|error| {
-            tracing::warn!(address = %wire.client.address(), %error, "a large reply cannot be completed");
-            RedisClientDisconnected
-        })?;
+        let page = next_reply_page(&mut stream, kept, wire).await?;
         let is_last = page.is_empty();
         for part in page {
             put_part(part, &mut begun, protocol, &mut wire.replies);
@@ -62,6 +58,19 @@ pub(super) async fn send_streamed(
             return Ok(());
         }
     }
+}
+
+/// Waits for memory and reads a page, which is empty at the end.
+pub(crate) async fn next_reply_page<S>(
+    stream: &mut ReplyStream,
+    kept: usize,
+    wire: &mut BufferedRedisConnection<S>,
+) -> Result<Vec<ReplyPart>, RedisClientDisconnected> {
+    wire.memory.reserve_replies(kept + PAGE_MEMORY_BYTES).await?;
+    stream.next_page().await.map_err(|error| {
+        tracing::warn!(address = %wire.client.address(), %error, "a large reply cannot be completed");
+        RedisClientDisconnected
+    })
 }
 
 /// `begun` has the shape of each reply that has not ended, and how many replies it has had.

@@ -8,13 +8,13 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 #[derive(Debug, Default)]
-pub(super) struct TrafficCounters {
-    pub(super) input_bytes: AtomicUsize,
-    pub(super) output_bytes: AtomicUsize,
+pub(crate) struct TrafficCounters {
+    pub(crate) input_bytes: AtomicUsize,
+    pub(crate) output_bytes: AtomicUsize,
 }
 
 #[derive(Debug)]
-pub(super) struct CountedStream<'a, S> {
+pub(crate) struct CountedStream<'a, S> {
     pub(super) stream: S,
     pub(super) counters: &'a TrafficCounters,
 }

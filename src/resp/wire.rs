@@ -21,7 +21,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::capacity::ConnectionMemory;
 use super::clients::{RedisClientDisconnected, RedisClientInfo};
-use super::parser::{RespParser, RespProtocolError, RespRequest, args_memory_bytes};
 use super::recycle::recycle_buffer;
 use super::reply::ReplyBuffer;
 use crate::listener::{
@@ -35,16 +34,41 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most reads of a lingering close.
 const LINGER_READS_MAX: u64 = 100;
 
+/// An incremental parser, whose requests may be split across reads anywhere.
+pub(crate) trait RequestParser {
+    type Request;
+    /// Why the stream cannot be read any further.
+    type Error;
+
+    /// Parses the next request from the front of `input`. `None`: more input is needed, or more than `room_bytes` of
+    /// memory: see [`RequestParser::command_memory_needed`].
+    fn parse_next(
+        &mut self,
+        input: &mut BytesMut,
+        needs_login: bool,
+        room_bytes: usize,
+    ) -> Result<Option<Self::Request>, Self::Error>;
+
+    /// Returns the memory that a request takes until it has run.
+    fn request_memory_bytes(request: &Self::Request) -> usize;
+
+    /// Returns the memory that it needs to go on.
+    fn command_memory_needed(&self) -> usize;
+
+    /// Returns the bytes missing from the current value, if known, so that they can be reserved at once.
+    fn missing_bytes(&self) -> usize;
+}
+
 /// A client's socket and buffers.
 #[derive(Debug)]
-pub(super) struct BufferedRedisConnection<S> {
-    pub(super) stream: S,
+pub(crate) struct BufferedRedisConnection<S> {
+    pub(crate) stream: S,
     /// Counts what the stream has [read ahead](super::backlog) while a write was stuck.
     read_ahead_bytes: Arc<AtomicUsize>,
     pub(super) client: Arc<RedisClientInfo>,
     input: BytesMut,
-    pub(super) replies: ReplyBuffer,
-    pub(super) memory: ConnectionMemory,
+    pub(crate) replies: ReplyBuffer,
+    pub(crate) memory: ConnectionMemory,
     /// Whether a write of the current pipeline was or may have been applied.
     pub(super) has_written: bool,
     /// When input last arrived.
@@ -83,19 +107,17 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
 
     /// Parses as many buffered commands as there is memory for; one at a time before login, since the first may
     /// authenticate the client. An error follows those commands.
-    pub(super) fn parse_buffered(
+    pub(crate) fn parse_buffered<P: RequestParser>(
         &mut self,
-        parser: &mut RespParser,
+        parser: &mut P,
         needs_login: bool,
-        requests: &mut Vec<RespRequest>,
-    ) -> Result<(), RespProtocolError> {
+        requests: &mut Vec<P::Request>,
+    ) -> Result<(), P::Error> {
         let (most, had_input) = (if needs_login { 1 } else { limits::BATCH_CALLS_MAX }, !self.input.is_empty());
         while requests.len() < most {
             let room_bytes = self.memory.spare_command_bytes();
             if let Some(request) = parser.parse_next(&mut self.input, needs_login, room_bytes)? {
-                if let RespRequest::Command(args) = &request {
-                    self.memory.add_command_bytes(args_memory_bytes(args));
-                }
+                self.memory.add_command_bytes(P::request_memory_bytes(&request));
                 requests.push(request);
             } else {
                 let needed_bytes = parser.command_memory_needed();
@@ -111,7 +133,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     }
 
     /// Frees the input buffer if all of it was parsed, unless it is small and no command shares it any more.
-    pub(super) fn recycle_input(&mut self) {
+    pub(crate) fn recycle_input(&mut self) {
         if self.input.is_empty() {
             recycle_buffer(&mut self.input);
         }
@@ -119,7 +141,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
 
     /// Waits for more input and returns its length; 0 if there is a message to push, or if it is time to check for a
     /// stall. Fails at the end of input.
-    pub(super) async fn read_input(
+    pub(crate) async fn read_input(
         &mut self,
         lacking: usize,
         messages_ready: impl Future<Output = ()>,
@@ -146,9 +168,9 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     }
 
     /// Checks whether the unsent replies are the last of their pipeline, and if so whether it may be resent.
-    pub(super) async fn unmask_errors_if_pipeline_ends(&mut self, parser: &RespParser) {
+    pub(super) async fn unmask_errors_if_pipeline_ends(&mut self, is_parser_idle: bool) {
         let may_retry = self.replies.has_masked_retryable_errors() && !self.has_written;
-        if !(may_retry || self.has_written) || !parser.is_idle() || !self.input.is_empty() {
+        if !(may_retry || self.has_written) || !is_parser_idle || !self.input.is_empty() {
             return;
         }
         let Self { stream, input, .. } = self;
@@ -182,7 +204,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
 impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
     /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
     /// or is disconnected.
-    pub(super) async fn send_replies(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
+    pub(crate) async fn send_replies(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
         self.close_if_timed_out()?;
         while !self.replies.is_empty() {
             let mut sending = pin!(self.replies.write_some(&mut self.stream));
@@ -219,7 +241,7 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
     }
 
     /// Sends the replies if they are large.
-    pub(super) async fn send_if_large(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
+    pub(crate) async fn send_if_large(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
         self.close_if_timed_out()?;
         if SMALL_BYTES < self.replies.len() { self.send_replies(kept).await } else { Ok(()) }
     }
@@ -235,7 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedRedisConnection<S> {
     }
 
     /// Shuts down the write side, and drains input until the client goes quiet.
-    pub(super) async fn shutdown_and_discard_input(&mut self) {
+    pub(crate) async fn shutdown_and_discard_input(&mut self) {
         if self.stream.shutdown().await.is_ok() {
             drain_before_close(&mut self.stream, LINGER_READS_MAX).await;
         }

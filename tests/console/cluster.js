@@ -42,8 +42,8 @@ async function isFree(port) {
 /** No two of these bases share a port. Holding one more port claims a base against tests that start meanwhile. */
 const claimBasePort = (nodes) =>
   until("free ports", async () => {
-    const base = FIRST_PORT + 400 * randomInt(6) + 10 * randomInt(10);
-    const ports = [0, 100, 200, 300].flatMap((offset) =>
+    const base = FIRST_PORT + 500 * randomInt(5) + 10 * randomInt(10);
+    const ports = [0, 100, 200, 300, 400].flatMap((offset) =>
       Array.from({ length: nodes + 1 }, (_, id) => base + offset + id),
     );
     return (await listen(base + 9)) && (await Promise.all(ports.map(isFree))).every(Boolean) && base;

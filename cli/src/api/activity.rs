@@ -81,6 +81,8 @@ pub enum ClientProtocol {
     Http,
     /// A Redis port.
     Redis,
+    /// The memcached port.
+    Memcached,
 }
 
 /// The response to `GET /v1/clients`.

@@ -58,6 +58,9 @@ pub struct LineOf<Items> {
     /// The flags that a memcached client has stored with the value. Left out for 0.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub flags: u32,
+    /// Whether a memcached client has marked the value as stale.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
     /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,

@@ -10,7 +10,8 @@ use super::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 use crate::limits;
 use crate::types::{
     BootNumber, ClusterId, DirectoryId, GroupId, LeaderTerm, LogPosition, LogTime, MembershipOperationId, NodeId,
-    ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch, TtlMs, Value, Vote, WalSequence,
+    ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch, TtlMs, Value, ValueMetadata, Vote,
+    WalSequence,
 };
 
 const _: () = assert!(limits::LARGE_VALUE_BYTES_MAX <= u32::MAX as usize);
@@ -198,9 +199,37 @@ encoding!(for Slot,
     |slot, out| slot.number().put(out),
     |input| Self::new(input.read()?).ok_or(DecodeError::OutOfBounds { what: "slot" }));
 
-encoding!(for Value, |value, out| out.put_bytes32(value.as_bytes()), |input| {
-    let len = input.read_len32(limits::LARGE_VALUE_BYTES_MAX, "value")?;
-    Self::try_from(input.read_raw(len)?).map_err(|_long| DecodeError::OutOfBounds { what: "value" })
+/// In the length of a value, since 0.3: its metadata precedes its bytes.
+const HAS_METADATA: usize = 1 << 31;
+
+layout!(struct ValueMetadata { flags, is_stale, is_claimed });
+
+impl Value {
+    /// Encodes a value that is not held as one.
+    #[inline]
+    pub fn encode_parts(bytes: &[u8], metadata: ValueMetadata, out: &mut impl ByteSink) {
+        if metadata.is_default() {
+            out.put_len32(bytes.len());
+        } else {
+            out.put_len32(bytes.len() | HAS_METADATA);
+            metadata.put(out);
+        }
+        out.put_raw(bytes);
+    }
+}
+
+encoding!(for Value, |value, out| Value::encode_parts(value.as_bytes(), value.metadata(), out), |input| {
+    let head = input.read::<u32>()? as usize;
+    let (len, has_metadata) = (head & !HAS_METADATA, head & HAS_METADATA != 0);
+    let invalid = || DecodeError::OutOfBounds { what: "value" };
+    if limits::LARGE_VALUE_BYTES_MAX < len {
+        return Err(invalid());
+    }
+    let metadata: ValueMetadata = if has_metadata { input.read()? } else { ValueMetadata::default() };
+    if has_metadata && metadata.is_default() {
+        return Err(invalid());
+    }
+    Ok(Value::try_from(input.read_raw(len)?).expect("its length was checked").with_metadata(metadata))
 });
 
 const TTL_MS_RANGE: RangeInclusive<u64> = 1..=limits::TTL_MS_MAX;

@@ -117,7 +117,21 @@ pub struct Vote {
 
 /// A value: at most [`limits::LARGE_VALUE_BYTES_MAX`] bytes, any bytes.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Value(Bytes);
+pub struct Value {
+    bytes: Bytes,
+    metadata: ValueMetadata,
+}
+
+/// What memcached's clients keep with a value. The default takes no space, in memory or encoded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ValueMetadata {
+    /// Opaque. Clients record there how they have serialized the value.
+    pub flags: u32,
+    /// It was invalidated, and is served until a client replaces it.
+    pub is_stale: bool,
+    /// A client has been told to replace it.
+    pub is_claimed: bool,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value has {bytes} bytes, and value_bytes_max is {bytes_max}")]
@@ -245,15 +259,34 @@ impl Value {
         if bytes_max < bytes.len() {
             return Err(ValueTooLong { bytes: bytes.len(), bytes_max });
         }
-        Ok(Self(bytes))
+        Ok(Self { bytes, metadata: ValueMetadata::default() })
+    }
+
+    pub fn with_metadata(self, metadata: ValueMetadata) -> Self {
+        Self { metadata, ..self }
+    }
+
+    pub fn metadata(&self) -> ValueMetadata {
+        self.metadata
     }
 
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 
     pub fn into_bytes(self) -> Bytes {
-        self.0
+        self.bytes
+    }
+}
+
+impl ValueMetadata {
+    pub fn is_default(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Returns that of a value that was changed in part: it is still serialized the same way.
+    pub fn after_change(self) -> Self {
+        Self { flags: self.flags, ..Self::default() }
     }
 }
 
@@ -372,7 +405,11 @@ impl fmt::Display for Vote {
 /// Shows short values whole and long ones by their length: a trace is no place for a megabyte.
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.len() <= 32 { write!(f, "{}", self.0.escape_ascii()) } else { write!(f, "({} bytes)", self.0.len()) }
+        match self.bytes.len() {
+            ..=32 => write!(f, "{}", self.bytes.escape_ascii())?,
+            len => write!(f, "({len} bytes)")?,
+        }
+        if self.metadata.is_default() { Ok(()) } else { write!(f, " {:?}", self.metadata) }
     }
 }
 

@@ -285,7 +285,7 @@ impl ExportStream {
 /// Returns the line of a key, as of `now_ms`, without the items of a collection.
 fn key_line(listed: &ListedKey, now_ms: u64) -> Line {
     let line = match &listed.content {
-        Some(KeyContent::Value(value)) => Line::of(&listed.key, value.as_bytes()),
+        Some(KeyContent::Value(value)) => items::string_line(&listed.key, value),
         Some(KeyContent::Collection(_)) | None => Line::of_key(&listed.key),
     };
     let ttl_ms = listed.expires_in.map(|ttl| ttl.0);

@@ -19,7 +19,7 @@ use steadfast_raft::service::views::{CollectionSnapshotHandle, CollectionViewErr
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
 
-use crate::items::CollectionExportEncoder;
+use crate::items::{CollectionExportEncoder, string_line};
 
 /// Maximum items per `ITEMS`; fewer if they are large.
 const ITEMS_PER_CALL: &str = "4096";
@@ -127,8 +127,8 @@ impl CollectionExport {
         };
         let ttl_ms = found.expires_in.map(|ttl| ttl.0);
         let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
-        let Line { value, value64, .. } = Line::of(b"", value.as_bytes());
-        Ok((Some(Line { value, value64, ttl_ms, expires_at_ms, ..self.first.clone() }), CollectionExportStep::End))
+        let line = Line { db: self.db.number(), ttl_ms, expires_at_ms, ..string_line(&self.listed.key, value) };
+        Ok((Some(line), CollectionExportStep::End))
     }
 
     async fn open_source(

@@ -13,6 +13,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
+use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, request_error_reply, text_reply};
 
 /// Most keys that `KEYS` collects and sorts, and their bytes. More are [streamed](crate::resp::stream).
@@ -33,16 +34,18 @@ pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerR
         .map_or(RedisReply::Nil, RedisReply::Bytes))
 }
 
-/// Empties one database, or else all.
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     check_flush_args(it.args)?;
+    flush_keys(&it.session.port, db).await.map(|()| RedisReply::Done)
+}
+
+/// Empties one database, or else all. It does not check permissions.
+pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<(), Failure> {
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
-    let why = match it.session.port.node.delete_prefix(db, &Bytes::new(), deadline).await {
-        Ok(done) if done.complete => return Ok(RedisReply::Done),
+    let why = match port.node.delete_prefix(db, &Bytes::new(), deadline).await {
+        Ok(done) if done.complete => return Ok(()),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
-        Err(DeletePrefixError::NotApplied(error)) => {
-            return Err(it.session.port.request_error_to_redis_error(&error, None, true));
-        }
+        Err(DeletePrefixError::NotApplied(error)) => return Err(port.request_error_to_redis_error(&error, None, true)),
         Err(DeletePrefixError::Interrupted(error)) => error.to_string(),
     };
     Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))

@@ -23,6 +23,8 @@ use super::reply::count_reply;
 use super::subscriptions::SubscriptionCommand;
 use crate::access::edit::AclChangeError;
 
+pub(crate) use self::keyspace::flush_keys;
+
 mod acl;
 mod client;
 mod config;

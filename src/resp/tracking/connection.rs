@@ -57,7 +57,7 @@ pub(in crate::resp) struct ConnectionTracking {
 }
 
 #[derive(Debug)]
-pub(in crate::resp) struct ActiveTracking {
+pub(crate) struct ActiveTracking {
     port: Arc<RedisPortState>,
     client: Arc<RedisClientInfo>,
     id: TrackerId,

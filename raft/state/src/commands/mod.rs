@@ -288,6 +288,13 @@ operations![V0_2: [
     &script::KEYSPACE,
     &key::exists::KEYVERSION,
     &string::rate_limit::RATELIMIT,
+    &string::memcached::MC_GET,
+    &string::memcached::MC_GAT,
+    &string::memcached::MC_TOUCH,
+    &string::memcached::MC_SET,
+    &string::memcached::MC_DEL,
+    &string::memcached::MC_INCR,
+    &string::memcached::MC_CLAIM,
 ],];
 
 /// The latest release of Redis whose commands on the core types are all here. Clients choose their commands by it.

@@ -1,6 +1,6 @@
-//! Changes that keep a key where it is in the tree, and its allocation too unless a view or a reply shares that.
+//! Changes that keep a key where it is in the tree, and mostly its allocation too unless a view or a reply shares that.
 
-use steadfast_codec::types::{Key, LogTime, Revision, Value};
+use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 
 use super::event::KeyEffect;
 use super::stored::StoredKeyValue;
@@ -12,7 +12,7 @@ impl Keyspace {
     /// Overwrites a string with one of the same length, if neither has a deadline. Returns whether it did.
     pub(super) fn try_overwrite(&mut self, key: &Key, value: &Value, revision: Revision) -> bool {
         let Some(StoredKeyValue::String(string)) = self.stored.get_mut(key.sort_key()) else { return false };
-        string.try_overwrite(value.as_bytes(), revision)
+        string.try_overwrite(value, revision)
     }
 
     /// Changes the deadline of a stored key, and returns the one before.
@@ -39,9 +39,28 @@ impl Keyspace {
 impl KeyspaceWriteView<'_> {
     /// Sets or removes the deadline of a key, if it exists, whatever the default of its namespace.
     pub(crate) fn set_deadline(&mut self, key: &Key, deadline: Option<LogTime>) {
-        if self.get(key).is_some() {
-            let revision = self.mark_changed(key);
-            let replaced = self.keyspace.replace_deadline(key, deadline, revision);
+        self.change_deadline(key, deadline, false);
+    }
+
+    /// Does the same, but the key keeps its revision: memcached's `touch` does not make a `cas` fail.
+    pub(crate) fn set_deadline_keeping_revision(&mut self, key: &Key, deadline: Option<LogTime>) {
+        self.change_deadline(key, deadline, true);
+    }
+
+    /// Replaces the metadata of a string. It keeps its revision, since its value does not change.
+    pub(crate) fn set_metadata(&mut self, key: &Key, metadata: ValueMetadata) {
+        if let Some(string) = self.get(key).and_then(StoredKeyValue::as_string) {
+            let value = string.value().with_metadata(metadata);
+            let stored = StoredKeyValue::new(key, &value, string.revision(), string.deadline());
+            self.mark_changed(key);
+            self.store_and_emit_event(key, stored);
+        }
+    }
+
+    fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {
+        if let Some(before) = self.get(key).map(StoredKeyValue::revision) {
+            let next = self.mark_changed(key);
+            let replaced = self.keyspace.replace_deadline(key, deadline, if keeps_revision { before } else { next });
             self.record_event(
                 key,
                 KeyEffect::Put { created: false, new_deadline: deadline.is_some() && deadline != replaced },

@@ -8,7 +8,7 @@
 //!    their deadline are absent at once, and removed a bounded number per entry.
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
 //! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (decision 4).
-//!    The revision of a key is that count right after its last change.
+//!    The revision of a key is that count right after its last change, except memcached's `touch` and claim.
 //! 4. `bytes` is the sum over all stored keys of what [`accounted_bytes`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
 //! 6. No collection is empty except a lease, and `collections` counts them.
@@ -237,7 +237,7 @@ impl Keyspace {
     }
 
     /// Returns the lease on `key`, if there is one. The key does not exist then.
-    fn unexpired_miss_lease(&self, key: &Key) -> Option<&StoredKeyValue> {
+    pub(crate) fn unexpired_miss_lease(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.stored.get(key.sort_key())?;
         (stored.is_miss_lease() && stored.is_unexpired_at(self.now)).then_some(stored)
     }
@@ -531,8 +531,8 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.get(key)
     }
 
-    pub(crate) fn miss_lease_deadline(&self, key: &Key) -> Option<LogTime> {
-        self.keyspace.unexpired_miss_lease(key).and_then(StoredKeyValue::deadline)
+    pub(crate) fn miss_lease(&self, key: &Key) -> Option<&StoredKeyValue> {
+        self.keyspace.unexpired_miss_lease(key)
     }
 
     /// Grants a lease on a missing key, and returns its revision.
@@ -669,7 +669,7 @@ impl KeyspaceWriteView<'_> {
         self.changes.events.push(KeyEvent { key: key.clone(), effect, operation, revision });
     }
 
-    fn revision_for_this_write(&self) -> Revision {
+    pub(crate) fn revision_for_this_write(&self) -> Revision {
         Revision(self.keyspace.applied.0 + u64::from(!self.changed))
     }
 

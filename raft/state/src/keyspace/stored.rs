@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, Key, LogTime, Revision, Value};
+use steadfast_codec::types::{Database, Key, LogTime, Revision, Value, ValueMetadata};
 
 use crate::values::bloom::Bloom;
 use crate::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
@@ -29,11 +29,12 @@ const _: () = assert!(size_of::<StoredKeyValue>() == 16);
 /// A key with plain bytes.
 ///
 /// ```text
-///   0       2          10                            key length + 10 or 18
-///   | head  | revision | deadline, if head says so | key | value |
+///   0      2          10
+///   | head | revision | deadline | metadata | key | value |
 /// ```
 ///
-/// `key` is the sort key, and `head` its length and [`HAS_DEADLINE`]; see also [`LONG_KEY`]. One allocation instead of three, and 16
+/// `key` is the sort key. `head` has its length (see also [`LONG_KEY`]), and says whether there is a [deadline](HAS_DEADLINE)
+/// and [metadata](HAS_METADATA). One allocation instead of three, and 16
 /// bytes to point to it instead of 88, is what makes many small keys fit.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredString(pub(crate) Arc<[u8]>);
@@ -97,7 +98,7 @@ collections! { Hash List Set SortedSet Stream Bloom }
 impl StoredKeyValue {
     /// Copies a key and plain bytes into one allocation.
     pub(crate) fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
-        Self::String(StoredString::new(key.sort_key(), value.as_bytes(), revision, deadline))
+        Self::String(StoredString::new(key.sort_key(), value.as_bytes(), value.metadata(), revision, deadline))
     }
 
     pub(crate) fn from_collection(
@@ -126,15 +127,17 @@ impl StoredKeyValue {
     pub(crate) fn to_deadline_index_entry(&self) -> Self {
         match self {
             Self::String(_) => self.clone(),
-            Self::Collection(it) => {
-                Self::String(StoredString::new(&it.sort_key, &[], Revision::default(), it.deadline))
-            }
+            Self::Collection(it) => Self::placeholder(&it.sort_key, it.deadline),
         }
     }
 
     /// Returns a hash's placeholder in the index of earliest field expiries.
     pub(crate) fn field_deadline_entry(sort_key: &[u8], end: LogTime) -> Self {
-        Self::String(StoredString::new(sort_key, &[], Revision::default(), Some(end)))
+        Self::placeholder(sort_key, Some(end))
+    }
+
+    fn placeholder(sort_key: &[u8], deadline: Option<LogTime>) -> Self {
+        Self::String(StoredString::new(sort_key, &[], ValueMetadata::default(), Revision::default(), deadline))
     }
 
     pub(crate) fn first_field_deadline(&self) -> Option<LogTime> {
@@ -235,7 +238,10 @@ impl StoredKeyValue {
                     bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
                     bytes[FIXED_BYTES..][..DEADLINE_BYTES].copy_from_slice(&deadline.0.to_be_bytes());
                 }
-                _ => *plain = StoredString::new(plain.sort_key(), plain.value_bytes(), revision, deadline),
+                _ => {
+                    *plain =
+                        StoredString::new(plain.sort_key(), plain.value_bytes(), plain.metadata(), revision, deadline)
+                }
             },
         }
     }
@@ -257,22 +263,29 @@ impl StoredKeyValue {
 
 /// In the head: the key has a deadline.
 const HAS_DEADLINE: u16 = 1 << 15;
+/// In the head: the value has metadata other than the default.
+const HAS_METADATA: u16 = 1 << 14;
 /// In the head, in place of a length that does not fit: a `u64` in front of the key has it.
-const LONG_KEY: u16 = HAS_DEADLINE - 1;
+const LONG_KEY: u16 = HAS_METADATA - 1;
 const REVISION_AT: usize = 2;
 /// Bytes in front of the deadline or the key.
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
+const METADATA_BYTES: usize = 6;
 
 impl StoredString {
-    fn new(key: &[u8], value: &[u8], revision: Revision, deadline: Option<LogTime>) -> Self {
-        let flag = if deadline.is_some() { HAS_DEADLINE } else { 0 };
+    fn new(key: &[u8], value: &[u8], metadata: ValueMetadata, revision: Revision, deadline: Option<LogTime>) -> Self {
+        let flag =
+            if deadline.is_some() { HAS_DEADLINE } else { 0 } | if metadata.is_default() { 0 } else { HAS_METADATA };
+        let [a, b, c, d] = metadata.flags.to_be_bytes();
+        let packed: [u8; METADATA_BYTES] = [a, b, c, d, metadata.is_stale.into(), metadata.is_claimed.into()];
+        let metadata = if metadata.is_default() { &[] } else { &packed[..] };
         let short_len = u16::try_from(key.len()).unwrap_or(LONG_KEY).min(LONG_KEY);
         let (head, long_len) = (flag | short_len, (key.len() as u64).to_be_bytes());
         let long_len = if short_len == LONG_KEY { &long_len[..] } else { &[] };
         let deadline = deadline.map(|deadline| deadline.0.to_be_bytes());
         let deadline = deadline.as_ref().map_or(&[][..], <[u8; DEADLINE_BYTES]>::as_slice);
-        let parts = [&head.to_be_bytes()[..], &revision.0.to_be_bytes(), deadline, long_len, key, value];
+        let parts = [&head.to_be_bytes()[..], &revision.0.to_be_bytes(), deadline, metadata, long_len, key, value];
         let len = parts.iter().map(|part| part.len()).sum();
         let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
         let mut rest = Arc::get_mut(&mut bytes).expect("nobody else has it yet");
@@ -284,10 +297,11 @@ impl StoredString {
         Self(bytes)
     }
 
-    /// Replaces its value with one of the same length, unless it has a deadline or is shared. Returns whether it did.
-    pub(super) fn try_overwrite(&mut self, value: &[u8], revision: Revision) -> bool {
-        let start = self.key_range().end;
-        let fits = !self.has_deadline() && self.0.len() == start + value.len();
+    /// Replaces its value with one of the same length and metadata, unless it has a deadline or is shared. Returns
+    /// whether it did.
+    pub(super) fn try_overwrite(&mut self, value: &Value, revision: Revision) -> bool {
+        let (start, metadata, value) = (self.key_range().end, value.metadata(), value.as_bytes());
+        let fits = !self.has_deadline() && self.0.len() == start + value.len() && self.metadata() == metadata;
         let Some(bytes) = Arc::get_mut(&mut self.0).filter(|_| fits) else { return false };
         bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
         bytes[start..].copy_from_slice(value);
@@ -301,7 +315,16 @@ impl StoredString {
     /// Returns the value, sharing its bytes without a copy.
     pub fn value(&self) -> Value {
         let bytes = Bytes::from_owner(StringValueOwner(self.clone()));
-        Value::try_from(bytes).expect("what was a value is one")
+        Value::try_from(bytes).expect("what was a value is one").with_metadata(self.metadata())
+    }
+
+    pub fn metadata(&self) -> ValueMetadata {
+        if !self.has_metadata() {
+            return ValueMetadata::default();
+        }
+        let packed: &[u8; METADATA_BYTES] = self.0[self.metadata_at()..].first_chunk().expect("its head says so");
+        let [flags @ .., is_stale, is_claimed] = *packed;
+        ValueMetadata { flags: u32::from_be_bytes(flags), is_stale: is_stale != 0, is_claimed: is_claimed != 0 }
     }
 
     pub(crate) fn deadline(&self) -> Option<LogTime> {
@@ -312,7 +335,7 @@ impl StoredString {
         &self.0[self.key_range()]
     }
 
-    fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         Revision(self.read_u64_at(REVISION_AT))
     }
 
@@ -324,9 +347,17 @@ impl StoredString {
         self.header() & HAS_DEADLINE != 0
     }
 
+    fn has_metadata(&self) -> bool {
+        self.header() & HAS_METADATA != 0
+    }
+
+    fn metadata_at(&self) -> usize {
+        FIXED_BYTES + DEADLINE_BYTES * usize::from(self.has_deadline())
+    }
+
     fn key_range(&self) -> Range<usize> {
-        let start = if self.has_deadline() { FIXED_BYTES + DEADLINE_BYTES } else { FIXED_BYTES };
-        let (start, len) = match self.header() & !HAS_DEADLINE {
+        let start = self.metadata_at() + METADATA_BYTES * usize::from(self.has_metadata());
+        let (start, len) = match self.header() & LONG_KEY {
             LONG_KEY => (start + size_of::<u64>(), usize::try_from(self.read_u64_at(start)).expect("it was a length")),
             len => (start, len.into()),
         };

@@ -19,7 +19,7 @@
 //!   each key, ascending by database and name
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
-//!   value     of a string its bytes; of a collection items u64 | item ...
+//!   value     of a string as in entries; of a collection items u64 | item ...
 //!
 //!   slots, option, key: as in entries; type: see [`ValueTypeAndFieldTtlFlag`]; item: see [`Collection::encode_item`]
 //!   meta: the cluster's map
@@ -44,7 +44,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::limits::CHUNK_BYTES;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Value};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, SLOTS, layout};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -214,7 +214,9 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
                 form.unwrap_or(ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             match stored {
-                StoredKeyValue::String(plain) => self.buffer.put_bytes32(plain.value_bytes()),
+                StoredKeyValue::String(plain) => {
+                    Value::encode_parts(plain.value_bytes(), plain.metadata(), &mut self.buffer)
+                }
                 StoredKeyValue::Collection(collected) => {
                     let collection = collected.collection();
                     let items = collection.entries();

@@ -89,6 +89,7 @@ scripts! {
     many_commands,
     map,
     membership,
+    memcached,
     ownership,
     put_get,
     put_moves_deadline,

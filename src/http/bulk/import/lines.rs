@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits::{self, RequestLimits};
-use steadfast_codec::types::{Database, Key, Revision, TtlMs, Value, ValueTooLong};
+use steadfast_codec::types::{Database, Key, Revision, TtlMs, Value, ValueMetadata, ValueTooLong};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
@@ -213,43 +213,33 @@ pub(super) fn parse_line(text: &[u8], default_db: Database) -> Result<ImportLine
         RawImportLine { export: Some(_), .. }
         | RawImportLine { cursor: Some(_), .. }
         | RawImportLine { end: Some(_), .. } => parse_control_line(line),
-        RawImportLine {
-            key,
-            key64,
-            db,
-            value,
-            value64,
-            kind,
-            items,
-            fields_expire_at_ms: ends,
-            more,
-            ttl_ms,
-            expires_at_ms,
-            ..
-        } => {
-            let expiry = match (ttl_ms, expires_at_ms) {
-                (None, None) => ImportExpiry::Never,
-                (_, Some(due_ms)) => ImportExpiry::At(due_ms),
-                (Some(ms @ 1..=limits::TTL_MS_MAX), None) => ImportExpiry::After(TtlMs(ms)),
-                (Some(ms), None) => return Err(bad_line_error(format!("ttl_ms cannot be {ms}"))),
-            };
-            let key = parse_key(db, default_db, key, key64)?;
-            let content = match (kind, items) {
-                (None, None) if !more => ImportContent::Value(ops::parse_value(value, value64, "")?),
-                (Some(kind), Some(items)) if value.is_none() && value64.is_none() => {
-                    let items = ImportItems::parse(&kind, items, ends).map_err(bad_line_error)?;
-                    if more {
-                        return Ok(ImportLine::MoreItems(key, items));
-                    }
-                    ImportContent::Items(vec![items])
-                }
-                _ => {
-                    return Err(bad_line_error("it must have either a value, or a type and items".to_owned()));
-                }
-            };
-            Ok(ImportLine::Put(ImportRecord { key, content, expiry }))
-        }
+        _ => parse_key_line(line, default_db),
     }
+}
+
+fn parse_key_line(line: RawImportLine, default_db: Database) -> Result<ImportLine, Box<Problem>> {
+    let expiry = match (line.ttl_ms, line.expires_at_ms) {
+        (None, None) => ImportExpiry::Never,
+        (_, Some(due_ms)) => ImportExpiry::At(due_ms),
+        (Some(ms @ 1..=limits::TTL_MS_MAX), None) => ImportExpiry::After(TtlMs(ms)),
+        (Some(ms), None) => return Err(bad_line_error(format!("ttl_ms cannot be {ms}"))),
+    };
+    let key = parse_key(line.db, default_db, line.key, line.key64)?;
+    let metadata = ValueMetadata { flags: line.flags, is_stale: line.stale, is_claimed: false };
+    let content = match (line.kind, line.items) {
+        (None, None) if !line.more => {
+            ImportContent::Value(ops::parse_value(line.value, line.value64, "")?.with_metadata(metadata))
+        }
+        (Some(kind), Some(items)) if line.value.is_none() && line.value64.is_none() && metadata.is_default() => {
+            let items = ImportItems::parse(&kind, items, line.fields_expire_at_ms).map_err(bad_line_error)?;
+            if line.more {
+                return Ok(ImportLine::MoreItems(key, items));
+            }
+            ImportContent::Items(vec![items])
+        }
+        _ => return Err(bad_line_error("it must have either a value, or a type and items".to_owned())),
+    };
+    Ok(ImportLine::Put(ImportRecord { key, content, expiry }))
 }
 
 /// Unlike other requests, an import takes every key that the Redis port can store.

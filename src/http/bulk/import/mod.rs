@@ -496,7 +496,7 @@ async fn store_key(
     deadline: Instant,
 ) -> Result<ImportLineOutcome, ImportStoreError> {
     let ImportWinningLineForKey { put: ImportRecord { key, content, expiry }, more, .. } = latest;
-    if key.is_extended() {
+    if key.is_extended() || matches!(content, ImportContent::Value(value) if !value.metadata().is_default()) {
         let checked = node.check_release_0_3(deadline).await;
         checked.map_err(|error| ImportStoreError::from_request_error(&error, node, false))?;
     }

@@ -12,9 +12,10 @@ use steadfast_codec::types::TtlMs;
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 
-pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
+pub const MISSLEASE: CommandSpec = CommandSpec {
     name: "MISSLEASE",
     synopsis: "key milliseconds",
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
@@ -31,7 +32,7 @@ pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
             if edit.get(&key).is_some() {
                 return Ok(RedisReply::Nil);
             }
-            if let Some(deadline) = edit.miss_lease_deadline(&key) {
+            if let Some(deadline) = edit.miss_lease(&key).and_then(StoredKeyValue::deadline) {
                 return Ok(RedisReply::Integer(-(deadline.0 - edit.now().0).cast_signed()));
             }
             let deadline = edit.deadline_after(TtlMs(ms));

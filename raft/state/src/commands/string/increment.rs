@@ -24,7 +24,7 @@ pub(crate) fn apply_increment(
         IncrementTtlPolicy::Keep | IncrementTtlPolicy::OnCreate(_) => edit.deadline_or_default(&asked.key, kept),
     };
     let text = Value::try_from(Bytes::from(value.to_string())).expect("twenty bytes at most");
-    edit.put_and_report_if_existed(&asked.key, &text, deadline);
+    super::put_keeping_flags(edit, &asked.key, text, deadline);
     Ok(IncrementResult { value, created, deadline })
 }
 

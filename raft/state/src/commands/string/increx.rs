@@ -34,7 +34,7 @@ pub(crate) const INCREX: CommandSpec = CommandSpec {
             };
             let sum = Value::try_from(Bytes::from(sum))?;
             let name = if options.is_float { "INCRBYFLOAT" } else { "INCRBY" };
-            edit.set_event_name(name).put_and_report_if_existed(&key, &sum, deadline);
+            super::put_keeping_flags(edit.set_event_name(name), &key, sum, deadline);
             Ok(RedisReply::List(reply.into()))
         })
     }),

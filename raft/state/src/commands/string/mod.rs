@@ -13,14 +13,15 @@ pub mod incr;
 pub mod increment;
 pub mod increx;
 pub mod lcs;
+pub mod memcached;
 pub mod rate_limit;
 pub mod set;
 
-use steadfast_codec::types::{Key, ReleaseVersion, Value};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
 
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
-use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::stored::{StoredKeyValue, StoredString};
 use crate::limit;
 
 fn too_long_error(edit: &KeyspaceWriteView<'_>) -> Failure {
@@ -30,8 +31,14 @@ fn too_long_error(edit: &KeyspaceWriteView<'_>) -> Failure {
 fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
     let value = Value::within(bytes.into(), edit.value_bytes_max()).map_err(|_too_long| too_long_error(edit))?;
     let deadline = edit.get(key).and_then(StoredKeyValue::deadline);
-    edit.put_and_report_if_existed(key, &value, deadline);
+    put_keeping_flags(edit, key, value, deadline);
     Ok(())
+}
+
+/// Stores a changed version of a string. Memcached's clients need its flags to read it.
+fn put_keeping_flags(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, deadline: Option<LogTime>) {
+    let before = edit.get(key).and_then(StoredKeyValue::as_string).map(StoredString::metadata).unwrap_or_default();
+    edit.put_and_report_if_existed(key, &value.with_metadata(before.after_change()), deadline);
 }
 
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.

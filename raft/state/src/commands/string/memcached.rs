@@ -1,0 +1,397 @@
+//! The operations of the memcached port: those of its meta protocol, of which the other two use a part.
+//!
+//! An item is a string with its [metadata](ValueMetadata), and its CAS value is its revision. A missing key with a
+//! [lease](crate::commands::key::lease) looks like an item without a value. Events are named as those of Redis
+//! where it has the like.
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
+
+use super::put_keeping_flags;
+use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
+use crate::commands::cost::CommandCost;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
+use crate::entry::call::RedisReply;
+use crate::failure::Failure;
+use crate::keyspace::KeyspaceWriteView;
+use crate::keyspace::stored::{StoredKeyValue, StoredString};
+use crate::limit;
+use crate::permissions::AclCategory;
+
+pub const MC_GET: CommandSpec = CommandSpec {
+    name: "MC.GET",
+    synopsis: "key",
+    summary: "Returns a string as a memcached item: flags, CAS value, TTL in seconds, whether it is stale, whether it is claimed, and value.",
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
+    cost: CommandCost::ARGUMENTS.value_reply(),
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        args.read(|view| {
+            let Some(string) = view.get_string(&key)? else {
+                return Ok(lease_outcome(view.stored_keyspace().unexpired_miss_lease(&key), view.now()).into());
+            };
+            let bytes_max = limits::REPLY_BYTES_MAX.max(view.reply_budget().remaining_bytes());
+            if bytes_max < string.value_bytes().len() && !view.is_paged() {
+                return Err(limit::STRING_REPLY_TOO_LARGE);
+            }
+            Ok(ItemOutcome::Found(Item::of(string, view.now())).into())
+        })
+    }),
+};
+
+pub const MC_GAT: CommandSpec = CommandSpec {
+    name: "MC.GAT",
+    synopsis: "key [EX seconds|EXAT unix-time-seconds|PERSIST]",
+    summary: "Sets an item's TTL without changing its CAS value, and returns the item.",
+    cost: CommandCost::STRINGS.value_reply(),
+    handler: CommandHandler::Write(|args| parse_write(args, &[], touch)),
+    ..MC_GET
+};
+
+pub const MC_TOUCH: CommandSpec = CommandSpec {
+    name: "MC.TOUCH",
+    summary: "Does the same as MC.GAT, but leaves out the value.",
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| {
+        parse_write(args, &[], |edit, key, options| match touch(edit, key, options)? {
+            ItemOutcome::Found(item) => {
+                Ok(ItemOutcome::Found(Item { value: item.value.map(|_| Bytes::new()), ..item }))
+            }
+            missing => Ok(missing),
+        })
+    }),
+    ..MC_GAT
+};
+
+pub const MC_SET: CommandSpec = CommandSpec {
+    name: "MC.SET",
+    synopsis: "key value [NX|XX|APPEND|PREPEND] [FLAGS flags] [CAS cas] [STALE] [CREATE] [EX seconds|EXAT unix-time-seconds]",
+    summary: "Stores an item, and returns its CAS value. STALE accepts an older CAS value, and marks the item. CREATE lets APPEND and PREPEND create it.",
+    cost: CommandCost::STRINGS.short_reply(),
+    handler: CommandHandler::Write(|args| {
+        let (key, value) = (args.next_key()?, args.next_value()?);
+        let options = Options::parse(args, &["NX", "XX", "APPEND", "PREPEND", "FLAGS", "CAS", "STALE", "CREATE"])?;
+        args.write(|edit| store(edit.set_event_name("SET"), &key, value, &options).map(RedisReply::from))
+    }),
+    ..MC_GET
+};
+
+pub const MC_DEL: CommandSpec = CommandSpec {
+    name: "MC.DEL",
+    synopsis: "key [CAS cas] [STALE] [EX seconds|EXAT unix-time-seconds|PERSIST]",
+    summary: "Deletes an item or, with STALE, marks it so that one client replaces it while the others still read it.",
+    handler: CommandHandler::Write(|args| parse_write(args, &["CAS", "STALE"], delete)),
+    ..MC_SET
+};
+
+pub const MC_INCR: CommandSpec = CommandSpec {
+    name: "MC.INCR",
+    synopsis: "key [BY delta] [DOWN] [CAS cas] [CREATE] [INITIAL number] [RENEW] [EX seconds|EXAT unix-time-seconds|PERSIST]",
+    summary: "Counts as memcached does, in 64 bits without a sign, and returns the item. The TTL is that of a new item or, with RENEW, of any.",
+    handler: CommandHandler::Write(|args| {
+        parse_write(args, &["BY", "DOWN", "CAS", "CREATE", "INITIAL", "RENEW"], increment)
+    }),
+    ..MC_SET
+};
+
+pub const MC_CLAIM: CommandSpec = CommandSpec {
+    name: "MC.CLAIM",
+    synopsis: "key [CAS cas]",
+    summary: "Grants one client the right to replace an item that is stale or about to expire, and returns its CAS value.",
+    handler: CommandHandler::Write(|args| parse_write(args, &["CAS"], claim)),
+    ..MC_SET
+};
+
+/// The reply of these operations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ItemOutcome {
+    Found(Item),
+    Stored(Revision),
+    Deleted,
+    NotFound,
+    /// It has another CAS value.
+    Exists,
+    /// It must exist and does not, or the reverse.
+    NotStored,
+    NotNumeric,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Item {
+    pub metadata: ValueMetadata,
+    pub cas: Revision,
+    /// -1: it does not expire.
+    pub ttl_s: i64,
+    /// `None`: there is only a lease.
+    pub value: Option<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StoreMode {
+    #[default]
+    Set,
+    Add,
+    Replace,
+    Append,
+    Prepend,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum TtlChange {
+    #[default]
+    None,
+    Remove,
+    Set(ExpiryTime),
+}
+
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
+struct Options {
+    mode: StoreMode,
+    flags: u32,
+    cas: Option<Revision>,
+    ttl: TtlChange,
+    marks_stale: bool,
+    creates: bool,
+    renews: bool,
+    decrements: bool,
+    delta: u64,
+    initial: u64,
+}
+
+type ItemWrite = fn(&mut KeyspaceWriteView<'_>, &Key, &Options) -> Result<ItemOutcome, Failure>;
+
+fn parse_write(args: &mut RedisArgParser<'_>, known: &[&str], write: ItemWrite) -> WriteCommandResult {
+    let (key, options) = (args.next_key()?, Options::parse(args, known)?);
+    args.write(|edit| write(edit, &key, &options).map(RedisReply::from))
+}
+
+impl Options {
+    /// Parses those that are `known`, and a TTL.
+    fn parse(args: &mut RedisArgParser<'_>, known: &[&str]) -> Result<Self, Failure> {
+        let mut options = Self { delta: 1, ..Self::default() };
+        while 0 < args.remaining() {
+            let word = args.next_bytes()?;
+            let mut names = known.iter().chain(&["EX", "EXAT", "PERSIST"]);
+            match *names.find(|name| word.eq_ignore_ascii_case(name.as_bytes())).ok_or(SYNTAX_ERROR)? {
+                "NX" => options.mode = StoreMode::Add,
+                "XX" => options.mode = StoreMode::Replace,
+                "APPEND" => options.mode = StoreMode::Append,
+                "PREPEND" => options.mode = StoreMode::Prepend,
+                "STALE" => options.marks_stale = true,
+                "CREATE" => options.creates = true,
+                "RENEW" => options.renews = true,
+                "DOWN" => options.decrements = true,
+                "FLAGS" => options.flags = next_unsigned(args)?.try_into().or(Err(NOT_AN_INTEGER))?,
+                "CAS" => options.cas = Some(Revision(next_unsigned(args)?)),
+                "BY" => options.delta = next_unsigned(args)?,
+                "INITIAL" => options.initial = next_unsigned(args)?,
+                "PERSIST" => options.ttl = TtlChange::Remove,
+                expiry => options.ttl = TtlChange::Set(args.next_option_expiry(expiry)?),
+            }
+        }
+        Ok(options)
+    }
+
+    /// Returns the deadline that they ask for, or else `unchanged`.
+    fn deadline(&self, now: LogTime, unchanged: Option<LogTime>) -> Option<LogTime> {
+        match self.ttl {
+            TtlChange::None => unchanged,
+            TtlChange::Remove => None,
+            TtlChange::Set(expiry) => Some(expiry.to_deadline(now)),
+        }
+    }
+
+    fn conflicts_with(&self, revision: Revision) -> bool {
+        self.cas.is_some_and(|cas| cas != revision)
+    }
+}
+
+fn next_unsigned(args: &mut RedisArgParser<'_>) -> Result<u64, Failure> {
+    args.expect_option_args(1)?;
+    parse_counter(args.next_bytes()?).ok_or(NOT_AN_INTEGER)
+}
+
+/// Memcached pads a number that has become shorter with spaces, and an import brings those along.
+fn parse_counter(text: &[u8]) -> Option<u64> {
+    str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
+}
+
+fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
+    let Some(string) = edit.get_string(key)? else { return Ok(lease_outcome(edit.miss_lease(key), edit.now())) };
+    let (before, now) = (string.deadline(), edit.now());
+    let deadline = options.deadline(now, before);
+    let item = Item { ttl_s: ttl_s(deadline, now), ..Item::of(string, now) };
+    if deadline != before {
+        edit.set_event_name("GETEX").set_deadline_keeping_revision(key, deadline);
+    }
+    Ok(ItemOutcome::Found(item))
+}
+
+fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Options) -> Result<ItemOutcome, Failure> {
+    let stored = edit.get(key);
+    let mut metadata = ValueMetadata { flags: options.flags, ..ValueMetadata::default() };
+    let mut deadline = options.deadline(edit.now(), edit.default_deadline(key));
+    match (options.mode, options.cas, stored) {
+        (StoreMode::Append | StoreMode::Prepend, _, Some(_)) => return extend(edit, key, &value, options),
+        (StoreMode::Append | StoreMode::Prepend, _, None) if !options.creates => return Ok(ItemOutcome::NotStored),
+        (StoreMode::Add, _, Some(_)) | (StoreMode::Replace, None, None) => return Ok(ItemOutcome::NotStored),
+        (StoreMode::Set | StoreMode::Replace, Some(cas), _) => match stored.or_else(|| edit.miss_lease(key)) {
+            None => return Ok(ItemOutcome::NotFound),
+            Some(current) if cas == current.revision() => {}
+            // A late value may be better than the one there, but someone must still fetch the latest.
+            Some(current) if options.marks_stale && cas < current.revision() => {
+                metadata.is_stale = true;
+                metadata.is_claimed = current.as_string().is_some_and(|it| it.metadata().is_claimed);
+                deadline = current.deadline();
+            }
+            Some(_) => return Ok(ItemOutcome::Exists),
+        },
+        (StoreMode::Set | StoreMode::Add | StoreMode::Replace | StoreMode::Append | StoreMode::Prepend, ..) => {}
+    }
+    edit.put_and_report_if_existed(key, &value.with_metadata(metadata), deadline);
+    Ok(ItemOutcome::Stored(edit.revision_for_this_write()))
+}
+
+/// Appends or prepends to an item that exists.
+fn extend(
+    edit: &mut KeyspaceWriteView<'_>,
+    key: &Key,
+    more: &Value,
+    options: &Options,
+) -> Result<ItemOutcome, Failure> {
+    let string = edit.get_string(key)?.expect("the caller has seen it");
+    let (old, more, deadline) = (string.value_bytes(), more.as_bytes(), string.deadline());
+    if options.conflicts_with(string.revision()) {
+        return Ok(ItemOutcome::Exists);
+    }
+    if edit.value_bytes_max() < old.len() + more.len() {
+        return Ok(ItemOutcome::NotStored);
+    }
+    let parts = if options.mode == StoreMode::Append { [old, more] } else { [more, old] };
+    let value = Value::try_from(Bytes::from(parts.concat()))?;
+    put_keeping_flags(edit.set_event_name("APPEND"), key, value, deadline);
+    Ok(ItemOutcome::Stored(edit.revision_for_this_write()))
+}
+
+fn delete(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
+    let Some(stored) = edit.get(key).or_else(|| edit.miss_lease(key)) else { return Ok(ItemOutcome::NotFound) };
+    if options.conflicts_with(stored.revision()) {
+        return Ok(ItemOutcome::Exists);
+    }
+    if let Some(string) = stored.as_string().filter(|_| options.marks_stale) {
+        let metadata = ValueMetadata { is_stale: true, ..string.metadata().after_change() };
+        let (value, deadline) =
+            (string.value().with_metadata(metadata), options.deadline(edit.now(), string.deadline()));
+        edit.set_event_name("SET").put_and_report_if_existed(key, &value, deadline);
+    } else {
+        edit.set_event_name("DEL").remove(key);
+    }
+    Ok(ItemOutcome::Deleted)
+}
+
+fn increment(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
+    let now = edit.now();
+    let (sum, flags, deadline) = match edit.get_string(key)? {
+        None if options.creates => (options.initial, 0, options.deadline(now, edit.default_deadline(key))),
+        None => return Ok(ItemOutcome::NotFound),
+        Some(string) if options.conflicts_with(string.revision()) => return Ok(ItemOutcome::Exists),
+        Some(string) => {
+            let Some(number) = parse_counter(string.value_bytes()) else { return Ok(ItemOutcome::NotNumeric) };
+            let count = if options.decrements { u64::saturating_sub } else { u64::wrapping_add };
+            let deadline = if options.renews { options.deadline(now, string.deadline()) } else { string.deadline() };
+            (count(number, options.delta), string.metadata().flags, deadline)
+        }
+    };
+    let (text, metadata) = (Bytes::from(sum.to_string()), ValueMetadata { flags, ..ValueMetadata::default() });
+    let value = Value::try_from(text.clone())?.with_metadata(metadata);
+    edit.set_event_name("INCRBY").put_and_report_if_existed(key, &value, deadline);
+    let cas = edit.revision_for_this_write();
+    Ok(ItemOutcome::Found(Item { metadata, cas, ttl_s: ttl_s(deadline, now), value: Some(text) }))
+}
+
+fn claim(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
+    let Some(string) = edit.get_string(key)? else { return Ok(ItemOutcome::NotFound) };
+    if options.conflicts_with(string.revision()) || string.metadata().is_claimed {
+        return Ok(ItemOutcome::Exists);
+    }
+    let (metadata, cas) = (ValueMetadata { is_claimed: true, ..string.metadata() }, string.revision());
+    edit.set_metadata(key, metadata);
+    Ok(ItemOutcome::Stored(cas))
+}
+
+/// Returns what is found of a missing key.
+fn lease_outcome(lease: Option<&StoredKeyValue>, now: LogTime) -> ItemOutcome {
+    lease.filter(|lease| lease.is_unexpired_at(now)).map_or(ItemOutcome::NotFound, |lease| {
+        let metadata = ValueMetadata { is_claimed: true, ..ValueMetadata::default() };
+        ItemOutcome::Found(Item { metadata, cas: lease.revision(), ttl_s: ttl_s(lease.deadline(), now), value: None })
+    })
+}
+
+fn ttl_s(deadline: Option<LogTime>, now: LogTime) -> i64 {
+    deadline.map_or(-1, |deadline| deadline.0.saturating_sub(now.0).div_ceil(1_000).cast_signed())
+}
+
+impl Item {
+    fn of(string: &StoredString, now: LogTime) -> Self {
+        let (ttl_s, value) = (ttl_s(string.deadline(), now), Some(string.value().into_bytes()));
+        Self { metadata: string.metadata(), cas: string.revision(), ttl_s, value }
+    }
+
+    /// Reads the fields of a reply that precede the value.
+    pub fn from_fields(fields: &[RedisReply], value: Option<Bytes>) -> Option<Self> {
+        use RedisReply::Integer;
+        let [Integer(flags), Integer(cas), Integer(ttl_s), Integer(stale), Integer(claimed)] = *fields else {
+            return None;
+        };
+        let metadata = ValueMetadata { flags: flags.try_into().ok()?, is_stale: stale != 0, is_claimed: claimed != 0 };
+        Some(Self { metadata, cas: Revision(cas.cast_unsigned()), ttl_s, value })
+    }
+}
+
+/// The outcomes that reply with a word.
+const STATUSES: [(ItemOutcome, &str); 3] =
+    [(ItemOutcome::Exists, "EXISTS"), (ItemOutcome::NotStored, "NOT_STORED"), (ItemOutcome::NotNumeric, "NOT_NUMERIC")];
+
+impl From<ItemOutcome> for RedisReply {
+    fn from(outcome: ItemOutcome) -> Self {
+        match outcome {
+            ItemOutcome::Found(Item { metadata: ValueMetadata { flags, is_stale, is_claimed }, cas, ttl_s, value }) => {
+                let fields = [flags.into(), cas.0.cast_signed(), ttl_s, is_stale.into(), is_claimed.into()];
+                Self::List(
+                    fields.into_iter().map(Self::Integer).chain([value.map_or(Self::Nil, Self::Bytes)]).collect(),
+                )
+            }
+            ItemOutcome::Stored(cas) => Self::Integer(cas.0.cast_signed()),
+            ItemOutcome::Deleted => Self::Done,
+            ItemOutcome::NotFound => Self::Nil,
+            ItemOutcome::Exists | ItemOutcome::NotStored | ItemOutcome::NotNumeric => {
+                let (_, word) = STATUSES.into_iter().find(|(it, _)| *it == outcome).expect("it is listed");
+                Self::Status(word.into())
+            }
+        }
+    }
+}
+
+impl TryFrom<RedisReply> for ItemOutcome {
+    type Error = Failure;
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "these operations have no other replies")]
+    fn try_from(reply: RedisReply) -> Result<Self, Failure> {
+        let outcome = match reply {
+            RedisReply::List(mut fields) => {
+                let value = if let Some(RedisReply::Bytes(value)) = fields.pop() { Some(value) } else { None };
+                Item::from_fields(&fields, value).map(Self::Found)
+            }
+            RedisReply::Integer(cas) => Some(Self::Stored(Revision(cas.cast_unsigned()))),
+            RedisReply::Done => Some(Self::Deleted),
+            RedisReply::Nil => Some(Self::NotFound),
+            RedisReply::Status(word) => STATUSES.into_iter().find(|(_, it)| word == *it).map(|(outcome, _)| outcome),
+            RedisReply::Failed(failure) => return Err(failure),
+            _ => None,
+        };
+        outcome.ok_or_else(|| "the reply is not that of an item".into())
+    }
+}

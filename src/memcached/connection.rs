@@ -1,0 +1,385 @@
+//! A connection: runs its requests in order, and responds to each.
+
+use std::collections::VecDeque;
+use std::future::pending;
+use std::sync::Arc;
+
+use steadfast_codec::types::{Database, Revision, ValueMetadata};
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
+use steadfast_state::commands::string::memcached::{Item, StoreMode};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
+
+use super::parser::MemcachedParser;
+use super::request::{Expiry, Format, MemcachedCommand as Command, MemcachedRequest, OperationAndArgs};
+use super::response::{MemcachedError, MemcachedResponse as Response};
+use super::{binary, meta, stats, text};
+use crate::access::audit::AuditActor;
+use crate::access::{ClientLogin, LoginError, has_no_token_or_users};
+use crate::resp::{
+    BufferedRedisConnection as Wire, CommandPipeline, LOGIN_TIMEOUT, LargeRead,
+    RedisClientDisconnected as Disconnected, RedisClientInfo, RedisPortState, ReplyBuffer, RequestParser,
+    RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_login_deadline,
+};
+
+const DELAYED_FLUSH: MemcachedError =
+    MemcachedError::Invalid("a flush cannot be delayed, and nothing was deleted; send it without a delay");
+
+/// The permissions of the Redis commands that do the same.
+const FLUSH: CommandPermission = CommandPermission::new("FLUSHDB", AclCategory::Keyspace, RequiredAccess::Write);
+const READ_STATS: CommandPermission = CommandPermission::new("INFO", AclCategory::Connection, RequiredAccess::Login);
+const RESET_STATS: CommandPermission = CommandPermission::new("CONFIG", AclCategory::Admin, RequiredAccess::Admin);
+
+#[derive(Debug)]
+struct MemcachedSession {
+    port: Arc<RedisPortState>,
+    client: Arc<RedisClientInfo>,
+    /// Not valid while the login deadline is set.
+    login: ClientLogin,
+    login_deadline: Option<Instant>,
+    pipeline: CommandPipeline,
+    /// The requests still to be responded to. Those without a response get the next reply of the pipeline.
+    unanswered: VecDeque<(MemcachedRequest, Option<Response>)>,
+    /// Whether an error has taken the place of the rest of a `get`.
+    is_get_failed: bool,
+    must_close: bool,
+}
+
+pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, client: Arc<RedisClientInfo>)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut session = MemcachedSession {
+        login: ClientLogin::as_default_user(&port.node, client.address().ip()),
+        login_deadline: port.node.token().is_set().then(|| Instant::now() + LOGIN_TIMEOUT),
+        port: Arc::clone(&port),
+        client: Arc::clone(&client),
+        pipeline: CommandPipeline::default(),
+        unanswered: VecDeque::new(),
+        is_get_failed: false,
+        must_close: false,
+    };
+    if session.serve(stream).await.is_err() {
+        tracing::debug!(address = %client.address(), "a memcached client has gone");
+    }
+}
+
+impl MemcachedSession {
+    async fn serve(&mut self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), Disconnected> {
+        let port = Arc::clone(&self.port);
+        let wire = &mut open_wire(stream, &port, &self.client);
+        let mut parser = MemcachedParser::new(port.node.tuning().request_limits.value_bytes_max);
+        let mut requests = Vec::new();
+        while !self.must_close {
+            wire.stream.is_allowed = self.login_deadline.is_none();
+            let fatal = wire.parse_buffered(&mut parser, self.login_deadline.is_some(), &mut requests).err();
+            let is_fatal = fatal.is_some();
+            requests.extend(fatal.map(|request| MemcachedRequest { is_quiet: false, ..*request }));
+            if requests.is_empty() {
+                with_login_deadline(self.login_deadline, || wait_for_input(wire, &parser)).await?;
+                continue;
+            }
+            port.clients.touch_last_request_time(&self.client);
+            if self.login_deadline.is_none() && !self.login.is_valid() {
+                self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
+            }
+            for request in requests.drain(..) {
+                self.submit(request, wire).await?;
+            }
+            self.execute(wire).await?;
+            self.must_close |= is_fatal;
+            self.recycle(&mut requests);
+            wire.recycle_input();
+            wire.memory.release_commands(0, 0);
+            with_login_deadline(self.login_deadline, || wire.send_replies(0)).await?;
+        }
+        wire.shutdown_and_discard_input().await;
+        Ok(())
+    }
+
+    fn recycle(&mut self, requests: &mut Vec<MemcachedRequest>) {
+        let mut unanswered = Vec::from(std::mem::take(&mut self.unanswered));
+        recycle_list(&mut unanswered);
+        recycle_list(requests);
+        self.unanswered = unanswered.into();
+        self.pipeline.recycle();
+    }
+
+    /// Queues a request about an item. Any other runs after those before it.
+    async fn submit(
+        &mut self,
+        mut request: MemcachedRequest,
+        wire: &mut Wire<impl AsyncWrite + Unpin>,
+    ) -> Result<(), Disconnected> {
+        let response = if self.must_close {
+            return Ok(());
+        } else if let Some(error) = request.error.take() {
+            Some(Response::Error(error))
+        } else if request.command == Command::Noop {
+            Some(Response::Done)
+        } else if self.login_deadline.is_none()
+            && let Some(call) = request.take_call()
+        {
+            self.check_call(call).map(|call| self.pipeline.push_call(call)).err().map(Response::from)
+        } else {
+            self.execute(wire).await?;
+            if self.must_close {
+                return Ok(());
+            }
+            let response = Box::pin(self.run_server_command(&request)).await;
+            self.respond(&request, response, &mut wire.replies);
+            self.must_close |= request.command == Command::Quit;
+            return wire.send_if_large(0).await;
+        };
+        self.unanswered.push_back((request, response));
+        Ok(())
+    }
+
+    /// Checks each call by itself, so that a refusal does not fail others in its batch.
+    fn check_call(&self, (operation, args): OperationAndArgs) -> Result<RedisCall, Failure> {
+        let check = || {
+            let call = self.port.node.parse_call(Database::ZERO, operation.name.as_bytes(), args)?;
+            self.login.node.authorize(|rights| rights.check_call(&call))?;
+            Ok(call)
+        };
+        check().inspect_err(|why| self.port.counters.of_this_thread().count_rejection(operation.name.as_bytes(), why))
+    }
+
+    /// Executes the queued requests, and appends their responses.
+    async fn execute(&mut self, wire: &mut Wire<impl AsyncWrite + Unpin>) -> Result<(), Disconnected> {
+        self.respond_to_executed(wire).await;
+        while !self.pipeline.is_executed() && !self.must_close {
+            if let Some(read) = self.pipeline.take_large_read() {
+                Box::pin(self.stream_item(read, wire)).await?;
+                self.respond_to_executed(wire).await;
+                continue;
+            }
+            let in_flight = self.pipeline.reserve_round(wire).await?;
+            let (client, node, consistency) = (&*self.client, &self.login.node, ReadConsistency::Linearizable);
+            let sender = RespShardBatchExecutor { client, node, consistency, tracking: None };
+            let round = self.pipeline.execute_round(&self.port, sender, &mut wire.memory).await;
+            drop(in_flight);
+            self.respond_to_executed(wire).await;
+            self.pipeline.make_room_after_round(round, wire).await?;
+        }
+        Ok(())
+    }
+
+    async fn respond_to_executed<S>(&mut self, wire: &mut Wire<S>) {
+        while let Some((_, known)) = self.unanswered.front_mut().filter(|_| !self.must_close)
+            && let Some(mut response) = known.take().or_else(|| self.pipeline.next_reply().map(Response::from))
+        {
+            let (request, _) = self.unanswered.pop_front().expect("it was the first");
+            if let Some(call) = request.recache_call(&response, || self.port.node.wall_ms()) {
+                response = Box::pin(self.ask_to_recache(&request, call, response)).await;
+            }
+            self.respond(&request, response, &mut wire.replies);
+        }
+    }
+
+    /// Returns the response of a read once it is known who replaces the item. If that cannot be decided, as for a user
+    /// who may only read, the read still holds.
+    async fn ask_to_recache(&self, request: &MemcachedRequest, call: OperationAndArgs, read: Response) -> Response {
+        let Ok(call) = self.check_call(call) else { return read };
+        let asked =
+            self.login.node.run_calls(&mut vec![call], ReadConsistency::Linearizable, self.port.deadline()).await;
+        let won = match asked.map(|mut response| response.body.pop()) {
+            Ok(Some(RedisReply::Integer(cas @ 1..))) => Some(Revision(cas.unsigned_abs())),
+            Ok(Some(RedisReply::Integer(_) | RedisReply::Nil | RedisReply::Status(_))) => None,
+            failed => {
+                tracing::debug!(?failed, "nobody was chosen to replace an item");
+                return read;
+            }
+        };
+        let (item, value_bytes) = if let Response::Found { item, value_bytes, .. } = read {
+            (item, value_bytes)
+        } else {
+            let lease_ms = request.expiry_on_miss.map_or(0, |expiry| expiry.lease_ms(self.port.node.wall_ms()));
+            (Item { ttl_s: lease_ms.div_ceil(1_000).cast_signed(), ..Item::default() }, 0)
+        };
+        let metadata = ValueMetadata { is_claimed: won.is_none(), ..item.metadata };
+        let item = Item { metadata, cas: won.unwrap_or(item.cas), ..item };
+        Response::Found { item, value_bytes, has_won: won.is_some() }
+    }
+
+    fn respond(&mut self, request: &MemcachedRequest, mut response: Response, out: &mut ReplyBuffer) {
+        if self.is_get_failed {
+            self.is_get_failed = request.is_part;
+            return;
+        }
+        match &response {
+            // Only the meta protocol knows leases.
+            Response::Found { item: Item { value: None, .. }, .. }
+                if !matches!(request.format, Format::Meta { .. }) =>
+            {
+                response = Response::NotFound;
+            }
+            Response::Done | Response::NotFound | Response::Exists if request.command == Command::StoreTooLarge => {
+                response = Response::Error(MemcachedError::TooLarge);
+            }
+            // A client that does not wait for replies would go on to read the value that it believes replaced.
+            Response::Error(error @ (MemcachedError::Failed(_) | MemcachedError::Unauthenticated))
+                if request.is_quiet && request.format == Format::Text =>
+            {
+                out.put_raw(error.to_line().as_bytes());
+                self.must_close = true;
+            }
+            Response::Error(_) => self.is_get_failed = request.is_part,
+            Response::Found { .. }
+            | Response::Stored(_)
+            | Response::Done
+            | Response::NotFound
+            | Response::Exists
+            | Response::NotStored
+            | Response::Stats(_) => {}
+        }
+        if let (Some(end), Response::Found { item, .. }) = (render(request, &response, out), response) {
+            out.put_value(item.value.unwrap_or_default());
+            out.put_raw(end);
+        }
+    }
+
+    /// Responds to the next request, whose value is too large to be held, a page at a time.
+    async fn stream_item(
+        &mut self,
+        read: Result<LargeRead, Failure>,
+        wire: &mut Wire<impl AsyncWrite + Unpin>,
+    ) -> Result<(), Disconnected> {
+        let (request, _) = self.unanswered.pop_front().expect("it has asked for the item");
+        let kept = self.pipeline.buffered_reply_bytes();
+        wire.send_replies(kept).await?;
+        let opened = async { open_large_read(read?, &self.login.node, ReadConsistency::Linearizable).await }.await;
+        let (mut stream, mut fields, mut value_end) = (opened.map_err(RedisReply::from), Vec::new(), None);
+        'pages: while let Ok(pages) = &mut stream {
+            for part in next_reply_page(pages, kept, wire).await? {
+                match (part, value_end) {
+                    (ReplyPart::Begin { shape: ReplyShape::List, .. }, _) => fields.push(RedisReply::Done),
+                    // The item has changed, and is no longer large.
+                    (ReplyPart::Whole(reply), _) if fields.is_empty() => stream = Err(reply),
+                    (ReplyPart::End, None) => stream = Err(RedisReply::List(fields.split_off(1))),
+                    (ReplyPart::Whole(field), _) => fields.push(field),
+                    (ReplyPart::Begin { len, .. }, _) => {
+                        let item = Item::from_fields(&fields[1..], None).ok_or(Disconnected)?;
+                        value_end = self.begin_streamed_value(&request, item, len, &mut wire.replies).await;
+                        if value_end.is_none() {
+                            return Ok(());
+                        }
+                    }
+                    (ReplyPart::Piece(bytes), _) => wire.replies.put_value(bytes),
+                    (ReplyPart::End, Some(end)) => {
+                        wire.replies.put_raw(end);
+                        break 'pages;
+                    }
+                }
+            }
+            wire.send_replies(kept).await?;
+        }
+        if let Err(reply) = stream {
+            self.unanswered.push_front((request, Some(reply.into())));
+        }
+        Ok(())
+    }
+
+    /// Appends a response up to its value of `len` bytes. Returns what follows that, unless the value is not wanted.
+    async fn begin_streamed_value(
+        &self,
+        request: &MemcachedRequest,
+        item: Item,
+        len: u64,
+        out: &mut ReplyBuffer,
+    ) -> Option<&'static [u8]> {
+        let value_bytes = usize::try_from(len).expect("a value fits into memory");
+        let mut response = Response::Found { item, value_bytes, has_won: false };
+        if let Some(call) = request.recache_call(&response, || self.port.node.wall_ms()) {
+            response = self.ask_to_recache(request, call, response).await;
+        }
+        if self.is_get_failed { None } else { render(request, &response, out) }
+    }
+
+    /// Runs a request that is not about an item, or any request before login.
+    async fn run_server_command(&mut self, request: &MemcachedRequest) -> Response {
+        let needs_login = self.login_deadline.is_some();
+        match (request.command, &request.format) {
+            (Command::Quit | Command::Version, _) => Response::Done,
+            // This tells clients that they need no login.
+            (Command::ListMechanisms | Command::Authenticate, _) if has_no_token_or_users(&self.port.node) => {
+                Response::Error(MemcachedError::UnknownCommand)
+            }
+            (Command::ListMechanisms, _) => Response::Done,
+            (Command::Authenticate, _) => {
+                let mut parts = request.value.splitn(3, |byte| *byte == 0).skip(1);
+                self.log_in(parts.next().zip(parts.next()).filter(|_| request.key == "PLAIN")).await
+            }
+            (Command::Store(StoreMode::Set), Format::Text) => {
+                let mut parts = request.value.splitn(2, |byte| *byte == b' ');
+                self.log_in(parts.next().zip(parts.next())).await
+            }
+            _ if needs_login => {
+                let stranger = AuditActor::unknown(self.client.address().ip());
+                self.port.authenticator.audit.record_denial(&stranger, "auth", "none");
+                Response::Error(MemcachedError::Unauthenticated)
+            }
+            (Command::Flush, _) if request.expiry.is_some_and(|Expiry(delay)| 0 < delay) => {
+                Response::Error(DELAYED_FLUSH)
+            }
+            (Command::Flush, _) => self.flush().await.map_or_else(Response::from, |()| Response::Done),
+            (Command::Stats, _) => {
+                let permission = if request.key == "reset" { RESET_STATS } else { READ_STATS };
+                let allowed = self.login.node.authorize(|rights| rights.check_access(&permission, []));
+                allowed.map_or_else(|denied| Failure::from(denied).into(), |_| stats::stats(&self.port, &request.key))
+            }
+            _ => Response::Done,
+        }
+    }
+
+    async fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>) -> Response {
+        let Some((user, secret)) = credentials else { return Response::Error(MemcachedError::WrongCredentials) };
+        match self.port.authenticator.log_in(&self.port.node, self.client.address().ip(), Some(user), secret).await {
+            Ok(login) => {
+                self.client.lock_details().user.clone_from(&login.actor.user);
+                (self.login, self.login_deadline) = (login, None);
+                Response::Done
+            }
+            Err(LoginError::WrongCredentials) => Response::Error(MemcachedError::WrongCredentials),
+            Err(error @ (LoginError::Throttled | LoginError::NotReady(_))) => {
+                Failure::new(FailureKind::TryAgain, error.to_string()).into()
+            }
+        }
+    }
+
+    async fn flush(&self) -> Result<(), Failure> {
+        self.login.node.authorize(|rights| rights.check_access(&FLUSH, [&b""[..]]))?;
+        let mut change = self.port.authenticator.audit.begin_change(&self.login.actor, "flush_all".to_owned());
+        let flushed = flush_keys(&self.port, Some(Database::ZERO)).await;
+        change.outcome = match &flushed {
+            Ok(()) => "applied",
+            Err(failure) if failure.kind() == FailureKind::OutcomeUnknown => "unknown",
+            Err(_) => "not_applied",
+        };
+        flushed
+    }
+}
+
+/// Appends a response up to its value. Returns what follows that, if the value is to be sent.
+fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
+    match &request.format {
+        Format::Text => text::render(request, response, out).then_some(b"\r\n"),
+        Format::Meta { flags } => meta::render(request, flags, response, out).then_some(b"\r\n"),
+        Format::Binary { opcode, opaque } => binary::render(request, (*opcode, *opaque), response, out).then_some(b""),
+    }
+}
+
+/// Waits for what the parser lacks: memory or input.
+async fn wait_for_input(wire: &mut Wire<impl AsyncRead + Unpin>, parser: &MemcachedParser) -> Result<(), Disconnected> {
+    if !wire.memory.input_reservation_has_room_for(parser.command_memory_needed()) {
+        return wire.memory.reserve_input(parser.command_memory_needed()).await;
+    }
+    let started = Instant::now();
+    let bytes = wire.read_input(parser.missing_bytes(), pending()).await?;
+    wire.memory.update_slow_client_allowance(bytes, started.elapsed());
+    if wire.memory.is_slow_and_blocking_others() { Err(Disconnected) } else { Ok(()) }
+}

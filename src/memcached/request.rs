@@ -1,0 +1,247 @@
+//! A request of any of the three protocols, and the call that it becomes.
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::key::lease::MISSLEASE;
+use steadfast_state::commands::string::memcached::{
+    MC_CLAIM, MC_DEL, MC_GAT, MC_GET, MC_INCR, MC_SET, MC_TOUCH, StoreMode,
+};
+
+use super::response::{MemcachedError, MemcachedResponse};
+
+pub(super) const KEY_BYTES_MAX: usize = 250;
+/// A longer expiry is a Unix time.
+const RELATIVE_EXPIRY_S_MAX: i64 = 30 * 24 * 3600;
+/// A Unix time that has passed.
+const PAST_S: i64 = 1;
+
+/// Only the fields that its command takes are set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
+pub(super) struct MemcachedRequest {
+    pub(super) command: MemcachedCommand,
+    pub(super) format: Format,
+    /// Why it does not run.
+    pub(super) error: Option<MemcachedError>,
+    /// `noreply`, or a quiet mode. Each protocol has its own rule for what is left out.
+    pub(super) is_quiet: bool,
+    /// Whether it is for one of the keys of a text `get`, which [`MemcachedCommand::Noop`] ends.
+    pub(super) is_part: bool,
+    /// Whether a text `get` returns the CAS value.
+    pub(super) returns_cas: bool,
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    pub(super) flags: u32,
+    pub(super) cas: Option<u64>,
+    pub(super) expiry: Option<Expiry>,
+    /// What to do on a miss: take a lease, or create the item, for so long.
+    pub(super) expiry_on_miss: Option<Expiry>,
+    /// An item with fewer seconds left is to be replaced.
+    pub(super) recache_s: i64,
+    pub(super) marks_stale: bool,
+    pub(super) delta: u64,
+    pub(super) initial: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum MemcachedCommand {
+    /// With an expiry, it touches the item too.
+    Get,
+    Touch,
+    Store(StoreMode),
+    /// A `set` of a value over the limit. It deletes the old one, which its client means to be gone.
+    StoreTooLarge,
+    Delete,
+    Increment,
+    Decrement,
+    /// The meta protocol's `me`.
+    Describe,
+    Flush,
+    /// Its key names the group.
+    Stats,
+    Version,
+    Verbosity,
+    ListMechanisms,
+    /// Its key names the SASL mechanism.
+    Authenticate,
+    #[default]
+    Noop,
+    Quit,
+}
+
+/// The protocol of a request, with what its response repeats.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Format {
+    #[default]
+    Text,
+    Meta {
+        flags: Bytes,
+    },
+    Binary {
+        opcode: u8,
+        opaque: u32,
+    },
+}
+
+/// Memcached's `exptime`: 0 is never, a negative one has passed, up to 30 days it is seconds, and beyond a Unix time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Expiry(pub(super) i64);
+
+/// The start of a request, and what follows it.
+#[derive(Debug)]
+pub(super) enum RequestHead {
+    Whole(MemcachedRequest),
+    /// A value of so many bytes.
+    BeforeValue(MemcachedRequest, usize),
+    /// It is to be repeated for each of these keys, and for the rest of their line.
+    BeforeKeys(MemcachedRequest, Bytes),
+    /// It has an error that leaves open where it ends. Parsing on could take a value for commands.
+    Fatal(MemcachedRequest),
+}
+
+pub(super) type OperationAndArgs = (&'static CommandSpec, Vec<Bytes>);
+
+impl MemcachedRequest {
+    pub(super) fn new(command: MemcachedCommand, format: Format) -> Self {
+        Self { command, format, ..Self::default() }
+    }
+
+    pub(super) fn refused(self, error: MemcachedError) -> Self {
+        Self { error: Some(error), ..self }
+    }
+
+    /// Returns its call, if it is about an item, and moves the value there.
+    pub(super) fn take_call(&mut self) -> Option<OperationAndArgs> {
+        use MemcachedCommand as Command;
+        let mut args = CallArgs(Vec::with_capacity(if self.command == Command::Get { 1 } else { 6 }));
+        args.0.push(self.key.clone());
+        let (operation, expiry) = match self.command {
+            Command::Get if self.expiry.is_some() => (&MC_GAT, self.expiry),
+            Command::Get | Command::Describe => (&MC_GET, None),
+            Command::Touch => (&MC_TOUCH, self.expiry),
+            Command::Store(mode) => (&MC_SET, self.push_store_args(mode, &mut args)),
+            Command::StoreTooLarge => (&MC_DEL, None),
+            Command::Delete => {
+                args.word_if(self.marks_stale, "STALE");
+                (&MC_DEL, self.expiry)
+            }
+            Command::Increment | Command::Decrement => {
+                args.number("BY", Some(self.delta).filter(|delta| *delta != 1));
+                args.word_if(self.command == Command::Decrement, "DOWN");
+                args.word_if(self.expiry_on_miss.is_some(), "CREATE");
+                args.number("INITIAL", Some(self.initial).filter(|initial| *initial != 0));
+                args.word_if(self.expiry.is_some(), "RENEW");
+                (&MC_INCR, self.expiry.or(self.expiry_on_miss))
+            }
+            Command::Flush
+            | Command::Stats
+            | Command::Version
+            | Command::Verbosity
+            | Command::ListMechanisms
+            | Command::Authenticate
+            | Command::Noop
+            | Command::Quit => return None,
+        };
+        args.number(
+            "CAS",
+            self.cas.filter(|_| !matches!(self.command, Command::Get | Command::Touch | Command::Describe)),
+        );
+        match expiry {
+            None => {}
+            Some(Expiry(0)) => args.word_if(true, "PERSIST"),
+            Some(Expiry(..0)) => args.number("EXAT", Some(PAST_S)),
+            Some(Expiry(seconds @ 1..=RELATIVE_EXPIRY_S_MAX)) => args.number("EX", Some(seconds)),
+            Some(Expiry(at_s)) => args.number("EXAT", Some(at_s)),
+        }
+        Some((operation, args.0))
+    }
+
+    /// Returns the expiry of the item, if it has one.
+    fn push_store_args(&mut self, mode: StoreMode, args: &mut CallArgs) -> Option<Expiry> {
+        args.0.push(std::mem::take(&mut self.value));
+        let (word, extends) = match mode {
+            StoreMode::Set => ("", false),
+            StoreMode::Add => ("NX", false),
+            StoreMode::Replace => ("XX", false),
+            StoreMode::Append => ("APPEND", true),
+            StoreMode::Prepend => ("PREPEND", true),
+        };
+        args.word_if(mode != StoreMode::Set, word);
+        args.number("FLAGS", Some(self.flags).filter(|flags| *flags != 0));
+        args.word_if(self.marks_stale, "STALE");
+        args.word_if(self.expiry_on_miss.is_some(), "CREATE");
+        // Without one, it gets the default of its namespace.
+        if extends { self.expiry_on_miss } else { self.expiry }.filter(|expiry| *expiry != Expiry(0))
+    }
+
+    /// Returns the call that asks for the right to fetch the item anew, if `mg` has found that someone should. It is a
+    /// second step, so that a hit stays a read.
+    pub(super) fn recache_call(
+        &self,
+        response: &MemcachedResponse,
+        now_ms: impl FnOnce() -> u64,
+    ) -> Option<OperationAndArgs> {
+        if self.command != MemcachedCommand::Get || !matches!(self.format, Format::Meta { .. }) {
+            return None;
+        }
+        if let MemcachedResponse::Found { item, .. } = response {
+            let is_due = item.metadata.is_stale || (0..self.recache_s).contains(&item.ttl_s);
+            let args = || vec![self.key.clone(), "CAS".into(), item.cas.0.to_string().into()];
+            return (is_due && !item.metadata.is_claimed).then(|| (&MC_CLAIM, args()));
+        }
+        let lease_ms = self.expiry_on_miss.filter(|_| *response == MemcachedResponse::NotFound)?.lease_ms(now_ms());
+        Some((&MISSLEASE, vec![self.key.clone(), lease_ms.to_string().into()]))
+    }
+}
+
+impl Expiry {
+    pub(super) fn parse(word: &[u8]) -> Option<Self> {
+        // Far beyond any date, and still a time in milliseconds.
+        parse_number::<i64>(word).filter(|seconds| *seconds < 1 << 48).map(Self)
+    }
+
+    /// Returns it as the nearest time that a lease can last.
+    pub(super) fn lease_ms(self, now_ms: u64) -> u64 {
+        let ms = match self.0 {
+            ..0 => 0,
+            0 => u64::MAX,
+            seconds @ 1..=RELATIVE_EXPIRY_S_MAX => 1_000 * seconds.unsigned_abs(),
+            at_s => (1_000 * at_s.unsigned_abs()).saturating_sub(now_ms),
+        };
+        ms.clamp(1, limits::LEASE_MS_MAX)
+    }
+}
+
+pub(super) fn parse_number<T: FromStr>(word: &[u8]) -> Option<T> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// Takes the next word off a line.
+pub(super) fn take_word(line: &mut Bytes) -> Option<Bytes> {
+    let start = line.iter().position(|byte| *byte != b' ')?;
+    let len = line[start..].iter().position(|byte| *byte == b' ').unwrap_or(line.len() - start);
+    let word = line.slice(start..start + len);
+    bytes::Buf::advance(line, start + len);
+    Some(word)
+}
+
+pub(super) fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    line.split(|byte| *byte == b' ').filter(|word| !word.is_empty())
+}
+
+struct CallArgs(Vec<Bytes>);
+
+impl CallArgs {
+    fn word_if(&mut self, is_set: bool, word: &'static str) {
+        self.0.extend(is_set.then(|| word.into()));
+    }
+
+    fn number(&mut self, name: &'static str, number: Option<impl ToString>) {
+        if let Some(number) = number {
+            self.0.extend([name.into(), number.to_string().into()]);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The statistics of `stats`, as of this node. Those about memcached's slabs have no meaning here.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use steadfast_codec::types::Database;
+
+use super::response::{MEMCACHED_VERSION, MemcachedError, MemcachedResponse};
+use crate::resp::RedisPortState;
+
+pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
+    let limit_bytes = port.node.memory_bytes_max().unwrap_or(0);
+    MemcachedResponse::Stats(match group {
+        b"" => general_stats(port, limit_bytes),
+        b"settings" => vec![
+            ("maxbytes", limit_bytes.to_string()),
+            ("maxconns", port.connections.connections_max.to_string()),
+            ("tcpport", port.number.to_string()),
+            ("item_size_max", port.node.request_limits().value_bytes_max.to_string()),
+            ("cas_enabled", "yes".to_owned()),
+        ],
+        b"items" | b"slabs" | b"sizes" | b"conns" => Vec::new(),
+        b"reset" => {
+            port.counters.reset();
+            return MemcachedResponse::Done;
+        }
+        _ => return MemcachedResponse::Error(MemcachedError::UnknownCommand),
+    })
+}
+
+fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, String)> {
+    let (counters, items) = (port.counters.sum(), port.node.local_db_totals(Database::ZERO));
+    let calls: BTreeMap<_, _> = counters.calls_by_name().collect();
+    let count = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
+    let numbers = [
+        ("pid", std::process::id().into()),
+        ("uptime", port.began.elapsed().as_secs()),
+        ("time", port.node.wall_ms() / 1_000),
+        ("pointer_size", usize::BITS.into()),
+        ("threads", port.node.threads().count() as u64),
+        ("max_connections", port.connections.connections_max.into()),
+        ("curr_connections", port.clients.connected_count() as u64),
+        ("total_connections", port.clients.connections_ever_accepted()),
+        ("rejected_connections", port.connections.rejected_count()),
+        ("cmd_get", count(&["mc.get"])),
+        ("cmd_set", count(&["mc.set"])),
+        ("cmd_touch", count(&["mc.touch", "mc.gat"])),
+        ("get_hits", counters.hits),
+        ("get_misses", counters.misses),
+        ("bytes_read", port.traffic.input_bytes.load(Relaxed) as u64),
+        ("bytes_written", port.traffic.output_bytes.load(Relaxed) as u64),
+        ("limit_maxbytes", limit_bytes),
+        ("bytes", items.bytes),
+        ("curr_items", items.keys as u64),
+        ("evictions", port.node.removed_key_counts().evicted),
+    ];
+    let versions = [("version", MEMCACHED_VERSION), ("steadfast_version", env!("CARGO_PKG_VERSION"))];
+    let numbers = numbers.map(|(name, number)| (name, number.to_string()));
+    versions.map(|(name, version)| (name, version.to_owned())).into_iter().chain(numbers).collect()
+}

@@ -1,0 +1,313 @@
+//! Clients against a simulated node. `.ci/compare-memcached` covers the responses that are memcached's own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use steadfast_cli::api::activity::ClientProtocol;
+use steadfast_codec::limits::RequestLimits;
+use steadfast_codec::types::Database;
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::service::Node;
+use steadfast_raft::sys::runtime::spawn;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::time::{Instant, sleep};
+
+use super::connection::serve_connection;
+use super::parser::MemcachedParser;
+use super::request::MemcachedRequest;
+use crate::access::Authenticator;
+use crate::access::audit::AuditLog;
+use crate::access::tests::{TOKEN, run_with_users};
+use crate::config::RedisTimeout;
+use crate::memory::ClientMemoryPools;
+use crate::resp::tests::{with_node, with_request_limits};
+use crate::resp::{RedisPortSettings, RedisPortState, RequestParser};
+
+const MIB: usize = 1 << 20;
+
+fn open_port(node: &Node, gate: Option<Arc<Authenticator>>) -> Arc<RedisPortState> {
+    let memory = &ClientMemoryPools::new(Some(256 << 20));
+    let settings = RedisPortSettings { cluster: None, files: None, memory, timeout: RedisTimeout::default() };
+    let gate = gate.unwrap_or_else(|| Authenticator::new(AuditLog::default()).into());
+    RedisPortState::for_protocol(ClientProtocol::Memcached, node, gate, 7701, settings).into()
+}
+
+struct MemcachedTestClient(DuplexStream);
+
+impl MemcachedTestClient {
+    fn connect(port: &Arc<RedisPortState>) -> Self {
+        let (near, far) = duplex(64 << 10);
+        let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7701).into());
+        drop(spawn(serve_connection(far, Arc::clone(port), client)));
+        Self(near)
+    }
+
+    /// Sends requests, and returns the responses up to `end`, or to the end of the connection.
+    async fn exchange(&mut self, requests: &[u8], end: &[u8]) -> Vec<u8> {
+        let (mut reads, mut writes) = tokio::io::split(&mut self.0);
+        let mut responses = Vec::new();
+        let read = async { while !responses.ends_with(end) && reads.read_buf(&mut responses).await.unwrap() != 0 {} };
+        // The node may close before it has read all.
+        let (_sent, ()) = tokio::join!(writes.write_all(requests), read);
+        responses
+    }
+
+    /// Takes and returns lines that end in `|`. A connection that stays open ends them with `MN`.
+    async fn run(&mut self, lines: &str) -> String {
+        let responses = self.exchange(format!("{lines}mn|").replace('|', "\r\n").as_bytes(), b"MN\r\n").await;
+        String::from_utf8(responses).unwrap().replace("\r\n", "|")
+    }
+
+    async fn check(&mut self, lines: &str, expected: &str) {
+        assert_eq!(self.run(lines).await, format!("{expected}MN|"), "{lines:.200}");
+    }
+
+    /// Returns the status and the body of the response to a binary request.
+    async fn run_binary(&mut self, opcode: u8, key: &str, value: &str) -> (u8, String) {
+        let noop = packet(0x0a, b"", b"", b"");
+        let requests = [packet(opcode, b"", key.as_bytes(), value.as_bytes()), noop.clone()].concat();
+        let response = self.exchange(&requests, &[&[0x81], &noop[1..]].concat()).await;
+        (response[7], String::from_utf8_lossy(&response[24..response.len() - 24]).into_owned())
+    }
+}
+
+fn packet(opcode: u8, extras: &[u8], key: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut packet = vec![0x80, opcode];
+    packet.put_u16(key.len().try_into().unwrap());
+    packet.extend([extras.len().try_into().unwrap(), 0, 0, 0]);
+    packet.put_u32((extras.len() + key.len() + value.len()).try_into().unwrap());
+    packet.extend([0; 12]);
+    [&packet, extras, key, value].concat()
+}
+
+async fn run_redis(node: &Node, command: &str) {
+    let mut words = command.split(' ').map(|word| bytes::Bytes::from(word.to_owned()));
+    let call = node.parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(10);
+    let replies = node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline).await.unwrap().body;
+    assert_eq!(replies[0].failure(), None, "{command}");
+}
+
+#[test]
+fn expiry_is_seconds_up_to_thirty_days_and_a_unix_time_beyond() {
+    with_node(1, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        let soon = node.wall_ms() / 1_000 + 100;
+        let sets = format!("ms a 0 T2592000||ms b 0 T2592001||ms c 0 T{soon}||ms d 0 T-1||ms e 0 T0||");
+        client.check(&sets, &"HD|".repeat(5)).await;
+        client.check("mg a t|mg b|mg c|mg d|mg e t|", "HD t2592000|EN|HD|EN|HD t-1|").await;
+        sleep(Duration::from_secs(101)).await;
+        client.check("mg a|mg c|", "HD|EN|").await;
+    });
+}
+
+#[test]
+fn flags_follow_a_value_through_redis_commands_until_it_is_replaced() {
+    with_node(6, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        client.check("set a 7 100 1|1|", "STORED|").await;
+        // These keys are in different shards.
+        for command in ["INCR a", "APPEND a 0", "PERSIST a", "RENAME a b", "COPY b c", "SET b 20"] {
+            run_redis(&node, command).await;
+        }
+        client.check("get a b c|", "VALUE b 0 2|20|VALUE c 7 2|20|END|").await;
+    });
+}
+
+#[test]
+fn key_of_another_type_is_an_error_that_ends_its_get() {
+    with_node(1, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        client.check("set a 0 0 1|v|", "STORED|").await;
+        run_redis(&node, "SADD s x").await;
+        let error = "CLIENT_ERROR WRONGTYPE Operation against a key holding the wrong kind of value|";
+        client.check("get a s a|get a|", &format!("VALUE a 0 1|v|{error}VALUE a 0 1|v|END|")).await;
+        client.check("incr s 1|append s 0 0 1|v|touch s 1|mg s v|", &error.repeat(4)).await;
+        client.check("add s 0 0 1|v|delete s|", "NOT_STORED|DELETED|").await;
+    });
+}
+
+#[test]
+fn one_client_wins_a_miss_and_a_delete_voids_its_lease() {
+    with_node(1, async |node| {
+        let port = open_port(&node, None);
+        let [mut winner, mut other] = [(); 2].map(|()| MemcachedTestClient::connect(&port));
+        winner.check("mg k v c t N30|", "VA 0 c1 t30 W||").await;
+        other.check("mg k v c N30|mg k|get k|", "VA 0 c1 Z||HD Z|END|").await;
+        other.check("md k|", "HD|").await;
+        winner.check("ms k 3 C1|old|mg k c N30|", "NF|HD c3 W|").await;
+        winner.check("ms k 3 C3 T100|new|mg k v N30 R50|", "HD|VA 3|new|").await;
+        sleep(Duration::from_secs(60)).await;
+        other.check("mg k c R50|mg k c R50|", "HD c4 W|HD c4 Z|").await;
+        // A winner that never stores is replaced.
+        winner.check("mg gone N5|", "HD W|").await;
+        sleep(Duration::from_secs(6)).await;
+        other.check("mg gone N5|", "HD W|").await;
+    });
+}
+
+#[test]
+fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
+    with_request_limits(1, RequestLimits::V0_2, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        let value = "flush_all|".repeat(MIB / 10);
+        let store = |command| format!("{command} 0 0 {}|{value}|", value.len() + MIB / 10);
+        let error = "SERVER_ERROR object too large for cache|";
+        client.check("set a 0 0 1|v|set b 0 0 1|v|", "STORED|STORED|").await;
+        client.check(&(store("set a") + &store("append b")), &error.repeat(2)).await;
+        let long_key = format!("set {} 0 0 9|flush_all|", "k".repeat(251));
+        client.check(&long_key, "CLIENT_ERROR bad command line format|").await;
+        client.check("get a b|", "VALUE b 0 1|v|END|").await;
+    });
+}
+
+#[test]
+fn request_of_unknown_length_closes_its_connection_and_changes_nothing() {
+    with_node(1, async |node| {
+        let port = open_port(&node, None);
+        let long = "x".repeat(9_000);
+        for (lines, error) in [
+            ("set two words 0 0 9|", "CLIENT_ERROR bad command line format|"),
+            ("set three more words 0 0 9|", "ERROR|"),
+            ("set k 0 0 -1 noreply|", "CLIENT_ERROR bad command line format|"),
+            ("ms k|", "CLIENT_ERROR bad command line format|"),
+            ("set k 0 0 1|too long|", "CLIENT_ERROR bad data chunk|"),
+            ("POST / HTTP/1.1||", "ERROR|"),
+            (&format!("delete {long}|"), "CLIENT_ERROR line too long|"),
+        ] {
+            let responses = MemcachedTestClient::connect(&port).run(&format!("set k 0 0 1|v|{lines}flush_all|")).await;
+            assert_eq!(responses, format!("STORED|{error}"));
+            MemcachedTestClient::connect(&port).check("mg k v|", "VA 1|v|").await;
+        }
+    });
+}
+
+#[test]
+fn get_takes_any_number_of_keys_and_values_beyond_a_reply() {
+    let limits = RequestLimits { value_bytes_max: 16 * MIB, request_bytes_max: 32 * MIB, ..RequestLimits::V0_2 };
+    with_request_limits(3, limits, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        let (bytes, large) = (5 * MIB, "v".repeat(5 * MIB));
+        client.check(&format!("set large 3 0 {bytes}|{large}|set key7 0 0 1|v|"), "STORED|STORED|").await;
+        let keys: Vec<_> = (0..5_000).map(|number| format!("key{number}")).collect();
+        let (small, large) = ("VALUE key7 0 1|v|", format!("VALUE large 3 {bytes}|{large}|"));
+        let responses = client.run(&format!("get {} large key7|mg large s|gat 9 large|", keys.join(" "))).await;
+        assert!(responses == format!("{small}{large}{small}END|HD s{bytes}|{large}END|MN|"), "{responses:.200}");
+    });
+}
+
+#[test]
+fn clients_that_never_read_hold_bounded_memory_and_are_dropped() {
+    with_node(1, async |node| {
+        let port = open_port(&node, None);
+        let mut reader = MemcachedTestClient::connect(&port);
+        let value = "v".repeat(MIB / 2);
+        reader.check(&format!("ms k {}|{value}|", value.len()), "HD|").await;
+        let mut stalled: Vec<_> = (0..50).map(|_| MemcachedTestClient::connect(&port)).collect();
+        for client in &mut stalled {
+            client.0.write_all(&b"get k\r\n".repeat(1_000)).await.unwrap();
+        }
+        assert_eq!(reader.run("mg k v|").await.len(), "VA 524288||MN|".len() + value.len());
+        sleep(Duration::from_secs(600)).await;
+        assert_eq!((port.clients.connected_count(), port.held_bytes()), (1, 0));
+    });
+}
+
+#[test]
+fn text_and_sasl_logins_get_the_rights_of_their_users() {
+    run_with_users(1, async |node, gate| {
+        let port = open_port(&node, Some(gate));
+        let log_in = |words: &str| format!("set auth 0 0 {}|{words}|", words.len());
+        let mut client = MemcachedTestClient::connect(&port);
+        client.check("get a b|ms k 1|v|flush_all|stats|", &"CLIENT_ERROR unauthenticated|".repeat(4)).await;
+        client.check(&log_in("writer wrong"), "CLIENT_ERROR authentication failure|").await;
+        client.check(&(log_in("writer writer") + "set app:k 0 0 1|v|"), "STORED|STORED|").await;
+        let denied = "CLIENT_ERROR NOPERM this user has no permissions to access one of the keys used as arguments|";
+        client.check("get k|md app:k I|flush_all|", &format!("{denied}HD|{denied}")).await;
+        // It is told that its write has failed, although it has not asked.
+        assert_eq!(client.run("set k 0 0 1 noreply|v|").await, denied);
+        let mut reader = MemcachedTestClient::connect(&port);
+        reader.check(&(log_in("reader reader") + "mg app:k v|"), "STORED|VA 1 X|v|").await;
+
+        let mut client = MemcachedTestClient::connect(&port);
+        let refused = (0x20, "Auth failure.".to_owned());
+        assert_eq!(client.run_binary(0x00, "app:k", "").await, refused);
+        assert_eq!(client.run_binary(0x20, "", "").await, (0, "PLAIN".to_owned()));
+        assert_eq!(client.run_binary(0x21, "PLAIN", "\0default\0wrong").await, refused);
+        assert_eq!(client.run_binary(0x21, "PLAIN", &format!("\0default\0{TOKEN}")).await.0, 0);
+        assert_eq!(client.run_binary(0x00, "app:k", "").await, (0, "\0\0\0\0v".to_owned()));
+    });
+}
+
+/// Returns random requests, of which some are damaged.
+fn random_stream(random: &mut StdRng) -> Vec<u8> {
+    const WORDS: &str = "get gets gat set cas append delete incr touch flush_all stats verbosity mg ms md ma me mn \
+        k k 0 0 1 2 -1 70 4294967296 18446744073709551616 noreply v k b q c t s N1 R9 T-1 MA MD I C1 F1 J5 D2 Oo YQ==";
+    let (words, is_binary): (Vec<_>, bool) = (WORDS.split(' ').collect(), random.random());
+    let mut stream = Vec::new();
+    for _ in 0..random.random_range(1..8) {
+        if is_binary {
+            let extras: Vec<u8> = (0..*[0, 0, 4, 8, 20].choose(random).unwrap()).map(|_| random.random()).collect();
+            let [key, value] = [1, 70].map(|len| vec![b'1'; *[0, 1, 1, len].choose(random).unwrap()]);
+            stream.extend(packet(random.random_range(0..0x26), &extras, &key, &value));
+        } else {
+            let count = if random.random_bool(0.01) { 4_000 } else { random.random_range(0..6) };
+            let args = (0..count).map(|_| *words[18..].choose(random).unwrap()).collect::<Vec<_>>().join(" ");
+            let name = words[..18].choose(random).unwrap();
+            stream.extend(format!("{name} {args}{}", ["\r\n", "\n", "\r\n1\r\n"].choose(random).unwrap()).bytes());
+        }
+    }
+    if random.random_bool(0.3) {
+        let at = random.random_range(0..stream.len());
+        stream[at] = random.random();
+    }
+    stream
+}
+
+fn parse_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<Result<MemcachedRequest, Box<MemcachedRequest>>> {
+    let (mut parser, mut input, mut parsed) = (MemcachedParser::new(64), BytesMut::new(), Vec::new());
+    for piece in stream.chunks(piece_bytes) {
+        input.extend_from_slice(piece);
+        while let Some(request) = parser.parse_next(&mut input, false, usize::MAX).transpose() {
+            parsed.push(request);
+            if parsed.last().is_some_and(Result::is_err) {
+                return parsed;
+            }
+        }
+        assert!(input.len() < 8 << 10, "it keeps at most a line");
+    }
+    parsed
+}
+
+#[test]
+fn fuzzed_input_parses_alike_however_it_is_split() {
+    let mut random = StdRng::seed_from_u64(39);
+    let mut valid = 0;
+    for _ in 0..20_000 {
+        let stream = random_stream(&mut random);
+        let whole = parse_in_pieces(&stream, stream.len());
+        assert_eq!(parse_in_pieces(&stream, random.random_range(1..=stream.len().min(99))), whole);
+        valid += usize::from(whole.iter().flatten().any(|request| request.error.is_none()));
+    }
+    assert!(5_000 < valid, "{valid}");
+}
+
+#[test]
+fn fuzzed_input_never_ends_a_connection_with_a_panic() {
+    with_node(1, async |node| {
+        let (port, mut random) = (open_port(&node, None), StdRng::seed_from_u64(39));
+        for _ in 0..1_500 {
+            let (mut near, far) = duplex(MIB);
+            near.write_all(&random_stream(&mut random)).await.unwrap();
+            near.shutdown().await.unwrap();
+            let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7701).into());
+            Box::pin(serve_connection(far, Arc::clone(&port), client)).await;
+        }
+        assert_eq!(port.held_bytes(), 0);
+        assert!(0 < port.counters.sum().hits, "some requests reach items");
+    });
+}

@@ -1,0 +1,152 @@
+//! The text protocol.
+//!
+//! ```text
+//!   set k 0 60 5\r\nhello\r\n      STORED\r\n
+//!   get k other\r\n                VALUE k 0 5\r\nhello\r\nEND\r\n
+//! ```
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use steadfast_state::commands::string::memcached::StoreMode;
+
+use super::request::{
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, parse_number, take_word,
+    words,
+};
+use super::response::{BAD_FORMAT, MEMCACHED_VERSION, MemcachedError, MemcachedResponse as Response};
+use crate::resp::ReplyBuffer;
+
+const BAD_EXPIRY: MemcachedError = MemcachedError::Invalid("invalid exptime argument");
+const BAD_DELTA: MemcachedError = MemcachedError::Invalid("invalid numeric delta argument");
+const BAD_DELETE: MemcachedError = MemcachedError::Invalid("bad command line format.  Usage: delete <key> [noreply]");
+/// More than any command but `get` has.
+const ARGS_MAX: usize = 8;
+
+/// Parses a line, given as its first word and the rest.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others begin with a key")]
+pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
+    let command = match name {
+        b"get" | b"gets" | b"gat" | b"gats" => return parse_get(name, rest),
+        b"set" | b"cas" => Command::Store(StoreMode::Set),
+        b"add" => Command::Store(StoreMode::Add),
+        b"replace" => Command::Store(StoreMode::Replace),
+        b"append" => Command::Store(StoreMode::Append),
+        b"prepend" => Command::Store(StoreMode::Prepend),
+        b"delete" => Command::Delete,
+        b"incr" => Command::Increment,
+        b"decr" => Command::Decrement,
+        b"touch" => Command::Touch,
+        b"flush_all" => Command::Flush,
+        b"stats" => Command::Stats,
+        b"version" => Command::Version,
+        b"verbosity" => Command::Verbosity,
+        b"quit" => Command::Quit,
+        _ => {
+            let unknown = MemcachedRequest::default().refused(MemcachedError::UnknownCommand);
+            // A page in a browser may send a request here, with commands in its body.
+            let is_http = words(&rest).last().is_some_and(|word| word.starts_with(b"HTTP/"));
+            return if is_http { RequestHead::Fatal(unknown) } else { RequestHead::Whole(unknown) };
+        }
+    };
+    let mut request = MemcachedRequest::new(command, Format::Text);
+    let mut args: SmallVec<[&[u8]; ARGS_MAX]> = words(&rest).take(ARGS_MAX).collect();
+    // A key may be named so.
+    let first_option = match command {
+        Command::Flush | Command::Verbosity => 0,
+        Command::Stats | Command::Version | Command::Quit => ARGS_MAX,
+        _ => 1,
+    };
+    request.is_quiet = first_option < args.len() && args[args.len() - 1] == b"noreply";
+    args.truncate(args.len() - usize::from(request.is_quiet));
+    request.key = args.first().map(|key| rest.slice_ref(key)).unwrap_or_default();
+    if let Command::Store(_) = command {
+        return parse_store(request, &args, name == b"cas");
+    }
+    request.error = parse_args(&mut request, &args).err();
+    RequestHead::Whole(request)
+}
+
+fn parse_get(name: &[u8], mut rest: Bytes) -> RequestHead {
+    let mut request = MemcachedRequest::new(Command::Get, Format::Text);
+    if name.starts_with(b"gat")
+        && let Some(word) = take_word(&mut rest)
+    {
+        request.expiry = Expiry::parse(&word);
+        request.error = request.expiry.is_none().then_some(BAD_EXPIRY);
+    } else if words(&rest).next().is_none() {
+        request.error = Some(MemcachedError::UnknownCommand);
+    }
+    RequestHead::BeforeKeys(MemcachedRequest { is_part: true, returns_cas: name.ends_with(b"s"), ..request }, rest)
+}
+
+fn parse_store(mut request: MemcachedRequest, args: &[&[u8]], has_cas: bool) -> RequestHead {
+    let count = 4 + usize::from(has_cas);
+    if args.len() != count {
+        // As with a space in the key, which leaves open what is the length.
+        let error = if args.len() == count + 1 { BAD_FORMAT } else { MemcachedError::UnknownCommand };
+        return RequestHead::Fatal(request.refused(error));
+    }
+    let Some(value_bytes) = parse_number::<u32>(args[3]) else {
+        return RequestHead::Fatal(request.refused(BAD_FORMAT));
+    };
+    let (flags, cas) = (parse_number(args[1]), args.get(4).and_then(|cas| parse_number(cas)));
+    (request.flags, request.expiry, request.cas) = (flags.unwrap_or(0), Expiry::parse(args[2]), cas);
+    if flags.is_none() || request.expiry.is_none() || has_cas != cas.is_some() || KEY_BYTES_MAX < request.key.len() {
+        request.error = Some(BAD_FORMAT);
+    }
+    RequestHead::BeforeValue(request, value_bytes as usize)
+}
+
+fn parse_args(request: &mut MemcachedRequest, args: &[&[u8]]) -> Result<(), MemcachedError> {
+    match (request.command, args) {
+        (Command::Delete, [_, time] | [_, time, _]) if args.len() == 3 || *time != b"0" => return Err(BAD_DELETE),
+        (Command::Increment | Command::Decrement, [_, delta]) => {
+            request.delta = parse_number(delta).ok_or(BAD_DELTA)?
+        }
+        (Command::Touch, [_, expiry]) => request.expiry = Some(Expiry::parse(expiry).ok_or(BAD_EXPIRY)?),
+        (Command::Flush, [delay]) => request.expiry = Some(Expiry::parse(delay).ok_or(BAD_EXPIRY)?),
+        (Command::Verbosity, [level]) => drop(parse_number::<u32>(level).ok_or(BAD_FORMAT)?),
+        (Command::Delete, [_] | [_, _])
+        | (Command::Flush | Command::Version | Command::Quit, [])
+        | (Command::Stats, _) => {}
+        _ => return Err(MemcachedError::UnknownCommand),
+    }
+    if KEY_BYTES_MAX < request.key.len() { Err(BAD_FORMAT) } else { Ok(()) }
+}
+
+/// Appends a response up to its value. Returns whether that follows.
+pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> bool {
+    let line = match (response, request.command) {
+        _ if request.is_quiet => return false,
+        (Response::Error(error), _) => &error.to_line(),
+        (Response::Found { item, value_bytes, .. }, Command::Get) => {
+            out.put_raw(b"VALUE ");
+            out.put_raw(&request.key);
+            let cas = request.returns_cas.then_some(item.cas.0);
+            for number in [item.metadata.flags.into(), *value_bytes as u64].into_iter().chain(cas) {
+                out.put_raw(b" ");
+                out.put_decimal(number);
+            }
+            out.put_raw(b"\r\n");
+            return true;
+        }
+        (Response::Found { .. }, Command::Touch) => "TOUCHED\r\n",
+        (Response::Found { .. }, _) => return true,
+        (Response::NotFound, Command::Get) | (Response::Done, Command::Quit) => return false,
+        (Response::NotFound, _) => "NOT_FOUND\r\n",
+        (Response::Stored(_), _) | (Response::Done, Command::Store(_)) => "STORED\r\n",
+        (Response::Exists, _) => "EXISTS\r\n",
+        (Response::NotStored, _) => "NOT_STORED\r\n",
+        (Response::Stats(stats), _) => {
+            stats.iter().for_each(|(name, value)| out.put_raw(format!("STAT {name} {value}\r\n").as_bytes()));
+            "END\r\n"
+        }
+        (Response::Done, Command::Delete) => "DELETED\r\n",
+        (Response::Done, Command::Noop) => "END\r\n",
+        (Response::Done, Command::Stats) => "RESET\r\n",
+        (Response::Done, Command::Version) => &format!("VERSION {MEMCACHED_VERSION}\r\n"),
+        (Response::Done, _) => "OK\r\n",
+    };
+    out.put_raw(line.as_bytes());
+    false
+}
