@@ -1,6 +1,7 @@
 """Throw-away servers on loopback. Each runs for the length of a `with` block."""
 
 import json
+import os
 import re
 import shutil
 import socket
@@ -76,9 +77,10 @@ class Memcached:
 
 
 class Cluster:
-    """Nodes 1 to `nodes`, with default settings."""
+    """Nodes 1 to `nodes`, with default settings. For clients of memcached they have its port, and its limit on values."""
 
     def __init__(self, binary: Path, folder: Path, base_port: int, nodes: int, shards: int, memcached: bool = False):
+        self.settings = {"STEADFAST_VALUE_BYTES_MAX": "1MiB"} if memcached else {}
         self.port_names = ["http", "peer", "redis"] + ["memcached"] * memcached
         self.binary, self.folder, self.base_port, self.shards = binary, folder, base_port, shards
         self.ids = range(1, nodes + 1)
@@ -112,7 +114,8 @@ class Cluster:
         addresses = [f"--{name}={HOST}:{port}" for name, port in ports.items()]
         with open(log, "a") as output:
             self.processes[node] = subprocess.Popen(
-                [self.binary, "start", "--data", self.folder / f"node-{node}", *addresses], stdout=output, stderr=output)
+                [self.binary, "start", "--data", self.folder / f"node-{node}", *addresses], stdout=output, stderr=output,
+                env=os.environ | self.settings)
         await_port(ports["http"], self.processes[node], log)
 
     def kill(self, node: int) -> None:
