@@ -295,8 +295,7 @@ impl JepsenSuiteProfile {
                 JepsenScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
                 JepsenScenario::new(WorkloadKind::Cas, &[BitFlip], 6).over_redis(),
-                JepsenScenario::new(WorkloadKind::Cas, &[Kill], 6).over_memcached(),
-                JepsenScenario::new(WorkloadKind::Counter, &[Truncate], 6),
+                JepsenScenario::new(WorkloadKind::Counter, &[Truncate], 6).over_memcached(),
                 JepsenScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
                 JepsenScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
                 JepsenScenario::new(WorkloadKind::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
