@@ -145,14 +145,8 @@ async fn serve_node(
     let redis = listen_if_set(config.redis, "Redis", "--redis").await?;
     let redis_cluster = listen_if_set(config.redis_cluster, "Redis", "--redis-cluster").await?;
     let memcached = listen_if_set(config.memcached, "memcached", "--memcached").await?;
-    let starting = async {
-        let (place, tls, limit_bytes) = (config.data.clone(), tls.clone(), memory.limit_bytes);
-        let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
-        let node = Node::start(node_config(config.clone()), seams).await;
-        node.with_context(|| format!("the node on {} did not start", config.data.display()))
-    };
     let node = tokio::select! {
-        node = starting => node?,
+        node = start_node(&config, tls.clone(), threads) => node?,
         name = stop.recv() => {
             // Startup is safe to interrupt at any point.
             tracing::info!("{name} during startup: stopped");
@@ -201,6 +195,17 @@ async fn serve_node(
         tracing::info!("{}", bootstrap_hint(&config));
     }
     serve_until_stopped(listeners, &node, stop).await
+}
+
+async fn start_node(
+    config: &ValidatedConfig,
+    tls: Option<TlsContext>,
+    threads: RuntimeHandlePool,
+) -> anyhow::Result<Node> {
+    let (place, limit_bytes) = (config.data.clone(), config.memory_limit_bytes);
+    let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
+    let node = Node::start(node_config(config.clone()), seams).await;
+    node.with_context(|| format!("the node on {} did not start", config.data.display()))
 }
 
 fn configure_redis_port(

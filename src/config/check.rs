@@ -141,14 +141,7 @@ impl ConfigLayer {
         let http_advertise = parse_advertise_address("advertise_http", self.advertise_http.as_deref(), http)?;
         let peer_advertise = parse_advertise_address("advertise_peer", self.advertise_peer.as_deref(), peer)?;
         let redis_advertise = plain.map(|redis| self.redis_advertise(redis, http, &http_advertise)).transpose()?;
-        let limit = self.memory_limit.map(|ByteSizeSetting(bytes)| bytes);
-        check_at_least(
-            "memory_limit",
-            limit.unwrap_or(u64::MAX),
-            LIMIT_BYTES_MIN,
-            "256MiB; memory_max limits only the data",
-        )?;
-        let memory_limit_bytes = limit.into_iter().chain(container_bytes).min();
+        let memory_limit_bytes = self.memory_limit_bytes()?.into_iter().chain(container_bytes).min();
         let settings = self.validated_node_tuning(memory_limit_bytes)?;
         let redis_timeout = self.redis_timeout()?;
         let seeds = parse_seeds(&self.seeds.unwrap_or_default())?;
@@ -182,6 +175,12 @@ impl ConfigLayer {
             threads: thread_count(self.threads)?,
             settings,
         })
+    }
+
+    fn memory_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
+        let Some(ByteSizeSetting(bytes)) = self.memory_limit else { return Ok(None) };
+        check_at_least("memory_limit", bytes, LIMIT_BYTES_MIN, "256MiB; memory_max limits only the data")?;
+        Ok(Some(bytes))
     }
 
     fn redis_timeout(&self) -> Result<RedisTimeout, ConfigError> {

@@ -63,7 +63,8 @@ pub(super) enum MemcachedCommand {
     /// Its key names the group.
     Stats,
     Version,
-    Verbosity,
+    /// `verbosity` and `cache_memlimit`, which have no effect: a node has its own settings.
+    Tune,
     ListMechanisms,
     /// Its key names the SASL mechanism.
     Authenticate,
@@ -139,7 +140,7 @@ impl MemcachedRequest {
             Command::Flush
             | Command::Stats
             | Command::Version
-            | Command::Verbosity
+            | Command::Tune
             | Command::ListMechanisms
             | Command::Authenticate
             | Command::Noop

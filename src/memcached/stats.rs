@@ -19,7 +19,7 @@ pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
             ("item_size_max", port.node.request_limits().value_bytes_max.to_string()),
             ("cas_enabled", "yes".to_owned()),
         ],
-        b"items" | b"slabs" | b"sizes" | b"conns" => Vec::new(),
+        b"items" | b"slabs" | b"sizes" | b"conns" | b"cachedump" => Vec::new(),
         b"reset" => {
             port.counters.reset();
             return MemcachedResponse::Done;

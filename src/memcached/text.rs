@@ -39,7 +39,7 @@ pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
         b"flush_all" => Command::Flush,
         b"stats" => Command::Stats,
         b"version" => Command::Version,
-        b"verbosity" => Command::Verbosity,
+        b"verbosity" | b"cache_memlimit" => Command::Tune,
         b"quit" => Command::Quit,
         _ => {
             let unknown = MemcachedRequest::default().refused(MemcachedError::UnknownCommand);
@@ -52,7 +52,7 @@ pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
     let mut args: SmallVec<[&[u8]; ARGS_MAX]> = words(&rest).take(ARGS_MAX).collect();
     // A key may be named so.
     let first_option = match command {
-        Command::Flush | Command::Verbosity => 0,
+        Command::Flush | Command::Tune => 0,
         Command::Stats | Command::Version | Command::Quit => ARGS_MAX,
         _ => 1,
     };
@@ -105,10 +105,10 @@ fn parse_args(request: &mut MemcachedRequest, args: &[&[u8]]) -> Result<(), Memc
         }
         (Command::Touch, [_, expiry]) => request.expiry = Some(Expiry::parse(expiry).ok_or(BAD_EXPIRY)?),
         (Command::Flush, [delay]) => request.expiry = Some(Expiry::parse(delay).ok_or(BAD_EXPIRY)?),
-        (Command::Verbosity, [level]) => drop(parse_number::<u32>(level).ok_or(BAD_FORMAT)?),
+        (Command::Tune, [level]) => drop(parse_number::<u32>(level).ok_or(BAD_FORMAT)?),
         (Command::Delete, [_] | [_, _])
-        | (Command::Flush | Command::Version | Command::Quit, [])
-        | (Command::Stats, _) => {}
+        | (Command::Flush, [])
+        | (Command::Stats | Command::Version | Command::Quit, _) => {}
         _ => return Err(MemcachedError::UnknownCommand),
     }
     if KEY_BYTES_MAX < request.key.len() { Err(BAD_FORMAT) } else { Ok(()) }

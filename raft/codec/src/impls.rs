@@ -221,13 +221,10 @@ impl Value {
 encoding!(for Value, |value, out| Value::encode_parts(value.as_bytes(), value.metadata(), out), |input| {
     let head = input.read::<u32>()? as usize;
     let (len, has_metadata) = (head & !HAS_METADATA, head & HAS_METADATA != 0);
-    let invalid = || DecodeError::OutOfBounds { what: "value" };
-    if limits::LARGE_VALUE_BYTES_MAX < len {
-        return Err(invalid());
-    }
+    let len = crate::check_limit(len, limits::LARGE_VALUE_BYTES_MAX, "value")?;
     let metadata: ValueMetadata = if has_metadata { input.read()? } else { ValueMetadata::default() };
     if has_metadata && metadata.is_default() {
-        return Err(invalid());
+        return Err(DecodeError::OutOfBounds { what: "metadata of a value" });
     }
     Ok(Value::try_from(input.read_raw(len)?).expect("its length was checked").with_metadata(metadata))
 });

@@ -245,10 +245,11 @@ fn events(outcomes: &[ApplyOutcome]) -> BTreeMap<Key, Vec<String>> {
 
 #[test]
 fn several_shards_answer_store_and_notify_as_one_does() {
-    // Their replies are random, or depend on revisions.
+    // Their replies are random, or depend on revisions, as do those of memcached.
     const UNEQUAL: [&str; 7] = ["ITEMS", "SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER", "MISSLEASE", "KEYVERSION"];
     let mut random = StdRng::seed_from_u64(crate::test_seed());
     let mut single_key = random_calls(&mut random, "");
+    single_key.retain(|call| !call.name().starts_with("MC."));
     single_key
         .retain(|call| call.keys().count() == 1 && !call.name().contains("EVAL") && !UNEQUAL.contains(&call.name()));
     let (mut one, mut several) = (shard_owning((0, Slot::COUNT - 1)), Cluster::new());

@@ -53,6 +53,7 @@ fn each_database_behaves_as_if_it_were_alone() {
     // Revisions are counted per shard, and these show them.
     let shows_revision = ["ITEMS", "KEYVERSION", "MISSLEASE"].map(|name| call_for_key(name, "").operation);
     calls.retain(|call| call.as_script().is_none() && !shows_revision.contains(&call.operation));
+    calls.retain(|call| !call.name().starts_with("MC."));
     calls.retain(|call| call.stored_keys().all(|key| key.db() == Database::ZERO));
     calls.retain(|call| !call.args.iter().any(|arg| arg == "DB"));
     let mut shared = state_filled_by(&[]);
