@@ -218,7 +218,7 @@ impl ZipfSampler {
     }
 
     /// Draws a key. The popular ones are scattered across the key space.
-    fn draw_key(&self, random: &mut SmallRng) -> u64 {
+    pub(crate) fn draw_key(&self, random: &mut SmallRng) -> u64 {
         (self.draw_rank(random) - 1) * SCATTER % self.count
     }
 }

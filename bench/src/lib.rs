@@ -6,6 +6,7 @@
 //!   flags     arguments -> a load
 //!   load      runs and measures it                    report    text, JSON and HTML
 //!   compare   servers side by side, in turns          grow      a cluster as it fills up
+//!   near_cache   the Rust client with a near cache and without
 //!   servers   starts and stops them
 //!   target    endpoints and leaders                   wire      requests and responses, as bytes
 //!   keys      key distributions                       tally     latencies and failures
@@ -37,6 +38,7 @@ mod grow;
 mod keys;
 mod load;
 mod machine;
+mod near_cache;
 mod report;
 mod servers;
 mod tally;
@@ -79,6 +81,9 @@ enum BenchCommand {
     /// Benchmark a cluster as its data grows
     #[command(long_about = grow::HELP)]
     Grow(Box<grow::BenchGrowFlags>),
+    /// Benchmark the Rust client's near cache
+    #[command(long_about = near_cache::HELP)]
+    NearCache(near_cache::BenchNearCacheFlags),
     /// Run a program that exits with its parent
     #[command(hide = true)]
     Hold {
@@ -136,6 +141,11 @@ impl BenchCliArgs {
                 let growth = grow.run(stop, talk)?;
                 print_result(self.globals.output, &growth, || growth.to_text())?;
                 Ok(exit_code(growth.failed_count(), false))
+            }
+            Some(BenchCommand::NearCache(near_cache)) => {
+                let report = near_cache.run(&self.globals, stop)?;
+                print_result(self.globals.output, &report, || report.to_text())?;
+                Ok(exit_code(0, report.interrupted))
             }
             Some(BenchCommand::Hold { parent, program }) => Err(servers::exec_tied_to_parent(parent, &program)),
             Some(BenchCommand::Scratch { parent }) => ScratchDir::create_then_delete_on_eof(&parent, "steadfast-bench")
@@ -208,7 +218,7 @@ mod tests {
 
     #[test]
     fn help_examples_parse() {
-        let helps = [flags::HELP, compare::HELP, grow::HELP].concat();
+        let helps = [flags::HELP, compare::HELP, grow::HELP, near_cache::HELP].concat();
         let examples = helps.lines().filter_map(|line| line.strip_prefix("  steadfast "));
         let examples: Vec<_> = examples.collect();
         assert!(10 < examples.len(), "{examples:?}");

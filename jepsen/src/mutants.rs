@@ -32,7 +32,7 @@ use crate::workload::{WorkloadKind, WorkloadProtocol};
 use FaultKind::{
     DamagedLog, Kill, OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
 };
-use WorkloadKind::{Bank, Counter, Election, Ephemeral, Lock, Register, Retry, Set, Txn};
+use WorkloadKind::{Bank, Counter, Election, Ephemeral, Lock, NearCache, Register, Retry, Set, Txn};
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
@@ -245,6 +245,8 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
     mutant_scenario("waiter-granted", "lock", Election, LEADER_KILLED),
     mutant_scenario("ephemeral-key-stays", "ephemeral", Ephemeral, COORDINATOR_KILLED),
     mutant_scenario("idempotency-key-ignored", "counter", Retry, LEADER_KILLED),
+    mutant_scenario("unconfirmed-changes", "near-cache", NearCache, LEADER_ISOLATED),
+    mutant_scenario("near-cache-ignores-confirmation", "near-cache", NearCache, LEADER_ISOLATED),
     // Over HTTP the reply gives it away, by naming a weaker consistency.
     MutantScenario {
         protocol: Some(WorkloadProtocol::Redis),
@@ -316,6 +318,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_a_unit_test() {
-        assert_eq!(mutant_names().len(), 30);
+        assert_eq!(mutant_names().len(), 32);
     }
 }

@@ -359,7 +359,10 @@ pub(crate) fn describe_operation(history: &OperationHistory, operation: &JepsenC
         }
         JepsenOpFunction::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
         JepsenOpFunction::Txn => format_steps(operation.steps_with_results()),
-        JepsenOpFunction::Acquire | JepsenOpFunction::Observe | JepsenOpFunction::LookUp => {
+        JepsenOpFunction::Acquire
+        | JepsenOpFunction::Observe
+        | JepsenOpFunction::LookUp
+        | JepsenOpFunction::NearRead => {
             format!("{} {key}: {}", operation.function.as_str(), seen.unwrap_or("?".to_owned()))
         }
         JepsenOpFunction::Release => format!("release {key}, token {asked}"),

@@ -254,6 +254,8 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         options.seed,
         options.workload.key_pool(options.shards, options.protocol),
     );
+    #[cfg(feature = "mutants")]
+    let shared = shared.with_mutant_of(&options.environment);
     let shared =
         Arc::new(shared.with_workload(options.workload, options.protocol, None).with_patience(options.failover));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;

@@ -71,6 +71,8 @@ mutants! {
     WaiterGranted "waiter-granted" "a session that waits for a lock is told that it holds it"
     EphemeralKeyStays "ephemeral-key-stays" "an ephemeral key is stored without its session"
     IdempotencyKeyIgnored "idempotency-key-ignored" "a write that is repeated with its idempotency key runs again"
+    UnconfirmedChanges "unconfirmed-changes" "a node tells a near cache what has changed without asking a majority"
+    NearCacheIgnoresConfirmation "near-cache-ignores-confirmation" "the harness's near caches serve without confirmation"
 }
 
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node

@@ -159,7 +159,7 @@ mod tests {
         match route.name {
             "put64" | "delete64" | "increment64" => ("?key64=YXBwOms", "{}"),
             "acquireLock" | "releaseLock" => ("?session=1", ""),
-            "list" | "export" | "watch" | "putSequential" => ("?prefix=app:", ""),
+            "list" | "export" | "watch" | "changes" | "putSequential" => ("?prefix=app:", ""),
             "publish" | "subscribe" => ("?channel=app:k", ""),
             "transact" => ("", r#"{"else": [{"delete": {"key": "app:k"}}]}"#),
             "command" => ("", r#"["DEL", "app:k"]"#),

@@ -26,13 +26,13 @@ use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::session::{LockGrant, LockView, ObserveEvent, SequentialKey, SessionView, SessionsView};
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_cli::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
-use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
+use steadfast_cli::api::watch::{CHANGES_PATH, ChangesAnswer, WATCH_PATH, WatchEvent};
 use steadfast_cli::output::problems::ClusterStatus;
 use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 
 use super::control::{self, activity, backup, cache, init, libraries, membership, namespaces, shards, status, users};
-use super::events::{channels, leaders, watch};
+use super::events::{changes, channels, leaders, watch};
 use super::multi_key::{self, MgetOrBatch};
 use super::route::RouteHandler::{self, Call, Immediate, PerNode, View};
 use super::route::{BodyKind, HttpRoute, ResponseSpec, declare_route, event_stream_body, json_body};
@@ -222,6 +222,12 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .with_metric_label_and_access("watch", RequiredAccess::Watch)
         .parameters(&["prefix", "prefix64", "after", "last_event_id", "db", "timeout"])
         .responses(&[(200, "Events.", event_stream_body::<WatchEvent>())])
+        .error_statuses(&[400, 503]),
+    declare_route("GET", CHANGES_PATH, "changes", call!(changes::handle_changes))
+        .summary("Lists the keys that have changed since a position, for a near cache.")
+        .with_metric_label_and_access("watch", RequiredAccess::Watch)
+        .parameters(&["prefix", "prefix64", "after", "db", "timeout"])
+        .responses(&[ok_json_response::<ChangesAnswer>("The changes.")])
         .error_statuses(&[400, 503]),
     declare_route("POST", "/v1/publish", "publish", call!(channels::handle_publish))
         .summary("Sends the body to the current subscribers of a channel, at most once.")

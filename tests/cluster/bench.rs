@@ -39,6 +39,11 @@ fn bench_succeeds_over_each_protocol_and_route() {
         assert_eq!(report["all"]["count"], 500, "{how}: {report}");
         assert_eq!(report["failures"], serde_json::json!([]), "{how}");
     }
+    let near = format!("near-cache --endpoint 127.0.0.1:{} --keys 100 --time 200ms -o json", dev.base_port + 1);
+    let ended = bench_command(&near).output().expect("the program starts");
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("JSON");
+    assert!(report["hit_ratio"].is_number(), "{report}");
     dev.send_signal(Signal::INT);
     assert!(dev.wait_for_exit().success());
 }

@@ -25,6 +25,7 @@
 //!   channels     publish and subscribe
 //!   events       event streams over HTTP
 //!   client       the Rust client: routing, and its examples
+//!   near_cache   the Rust client's near cache
 //!   commands     CLI commands, also while a node is frozen
 //!   documents    every command that the documents show
 //!   dev          the same from `steadfast dev`, which starts and ends them itself
@@ -67,6 +68,7 @@ mod jepsen;
 mod leaders;
 mod load;
 mod membership;
+mod near_cache;
 mod peers;
 mod pressure;
 mod process;

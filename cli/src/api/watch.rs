@@ -1,4 +1,4 @@
-//! `GET /v1/watch`: changes of keys, as a stream.
+//! `GET /v1/watch`: changes of keys, as a stream. `GET /v1/changes`: the same as a list.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,6 +8,19 @@ use super::ops::key_from_text_or_base64;
 
 /// Where keys are watched.
 pub const WATCH_PATH: &str = "/v1/watch";
+/// Where near caches ask what has changed.
+pub const CHANGES_PATH: &str = "/v1/changes";
+
+/// The keys that have changed between a position and the arrival of the request, as a quorum has confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ChangesAnswer {
+    /// The keys, in base64url.
+    pub keys64: Vec<String>,
+    /// If false, any key may have changed.
+    pub complete: bool,
+    /// The `after` of the next request, at any node.
+    pub position: String,
+}
 
 /// One event of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,7 +10,7 @@ use crate::api::duration::format_ms;
 use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT, bulk, command, incr, key, many, prefix, txn, watch};
 
 /// The routes about keys.
-const KEY_PATHS: [&str; 10] = [
+const KEY_PATHS: [&str; 11] = [
     key::PATH,
     incr::PATH,
     txn::PATH,
@@ -19,6 +19,7 @@ const KEY_PATHS: [&str; 10] = [
     many::BATCH_PATH,
     prefix::PATH,
     watch::WATCH_PATH,
+    watch::CHANGES_PATH,
     bulk::EXPORT_PATH,
     bulk::IMPORT_PATH,
 ];
@@ -49,6 +50,8 @@ pub(super) struct ApiRequest {
     /// Whether it could change anything.
     pub(super) mutates: bool,
     pub(super) idempotency_key: Option<IdempotencyKey>,
+    /// The keys that it may change, for near caches. `None`: any.
+    pub(super) written_keys: Option<Vec<Vec<u8>>>,
 }
 
 impl ApiRequest {
@@ -66,6 +69,7 @@ impl ApiRequest {
             long_poll_wait: Duration::ZERO,
             takes_timeout: true,
             idempotency_key: None,
+            written_keys: None,
         }
     }
 
@@ -94,6 +98,11 @@ impl ApiRequest {
     /// Marks the request as read-only, whatever its method.
     pub(super) fn read_only(self) -> Self {
         Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
+    }
+
+    /// Declares that it changes no other keys.
+    pub(super) fn writing(self, keys: Vec<Vec<u8>>) -> Self {
+        Self { written_keys: Some(keys), ..self }
     }
 
     pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {

@@ -36,6 +36,8 @@ impl Client {
         call: &ApiRequest,
         deadline: Instant,
     ) -> Result<ApiResponse, ClientError> {
+        let writes_keys = call.mutates && call.takes_db();
+        let _write = writes_keys.then(|| self.near_caches.begin_write(call.written_keys.as_deref()));
         if call.takes_modifiers() {
             Box::pin(self.send_write_once(best, call, deadline)).await
         } else {

@@ -81,7 +81,7 @@ impl Client {
     ) -> Result<Counted, ClientError> {
         let call = ApiRequest::post_json(key::target_at(PATH, key), request);
         let headers = [call.headers.clone(), condition.to_headers()].concat();
-        let answer = self.send_routed(key, ApiRequest { headers, ..call }).await?;
+        let answer = self.send_routed(key, ApiRequest { headers, ..call }.writing(vec![key.to_vec()])).await?;
         Ok(Counted { answer: answer.parse_json(true)?, facts: Facts::from_headers(&answer.headers) })
     }
 }

@@ -170,7 +170,7 @@ impl Client {
             append_query_parameter(&mut target, "ttl", &ttl);
         }
         let call = ApiRequest { headers: condition.to_headers(), body: value, ..ApiRequest::new(Method::PUT, target) };
-        let response = self.send_routed(key, call).await?;
+        let response = self.send_routed(key, call.writing(vec![key.to_vec()])).await?;
         Ok(Stored {
             created: response.status == StatusCode::CREATED,
             etag: header_text(&response.headers, "etag").unwrap_or_default(),
@@ -197,7 +197,7 @@ impl Client {
     /// Removes `key`.
     pub async fn delete(&self, key: &[u8], condition: &Condition) -> Result<Deleted, ClientError> {
         let call = ApiRequest { headers: condition.to_headers(), ..ApiRequest::new(Method::DELETE, key::target(key)) };
-        let response = self.send_routed(key, call).await?;
+        let response = self.send_routed(key, call.writing(vec![key.to_vec()])).await?;
         Ok(Deleted {
             existed: header_text(&response.headers, header::EXISTED).as_deref() == Some("true"),
             revision: response.revision(true)?,

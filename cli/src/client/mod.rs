@@ -55,6 +55,7 @@ pub mod list;
 pub mod lock;
 pub mod many;
 pub mod membership;
+pub mod near;
 mod route;
 mod routing_table;
 pub mod session;
@@ -113,6 +114,7 @@ pub struct Client {
     router: Option<Arc<routing_table::ClientRouter>>,
     token: Option<token::Token>,
     curl: Option<Arc<curl::CurlPrinter>>,
+    near_caches: Arc<near::own_writes::NearCacheRegistry>,
 }
 
 impl Client {
@@ -164,6 +166,7 @@ impl Client {
             router,
             token,
             curl,
+            near_caches: Arc::default(),
         }
     }
 

@@ -62,6 +62,7 @@ impl Client {
 
     /// Ends a session, releases its locks and deletes its keys.
     pub async fn close_session(&self, id: u64) -> Result<(), ClientError> {
+        let _write = self.near_caches.begin_write(None);
         self.send(ApiRequest::new(Method::DELETE, format!("{SESSIONS_PATH}/{id}"))).await.map(drop)
     }
 

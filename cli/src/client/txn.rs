@@ -17,7 +17,8 @@ pub struct Transacted {
 impl Client {
     /// Executes all operations of a list, or none.
     pub async fn txn(&self, request: &TxnRequest) -> Result<Transacted, ClientError> {
-        let call = ApiRequest::post_json(PATH.to_owned(), request);
+        let writes = request.then.iter().chain(&request.otherwise).filter(|op| !matches!(op, Op::Get(_)));
+        let call = ApiRequest::post_json(PATH.to_owned(), request).writing(writes.filter_map(Op::key).collect());
         // If the keys are on several shards, any node will do.
         let answer = match first_key(request) {
             Some(key) => self.send_routed(&key, call).await?,

@@ -18,6 +18,7 @@
 //!     dependencies   a cycle of ww, wr, rw and real-time edges    O(n log n), decides
 //!   lock           one holder at a time, each with a greater token, and observers see that one
 //!   ephemeral      keys exist as long as their session, and vanish together
+//!   near-cache     no read is older than its bound, and a client reads its own writes
 //!   failover       a client of a surviving node learns the outcome of each write
 //!   replicas       those of a shard that applied the same entries have the same state
 //!   liveness       after the last heal, every shard serves again
@@ -53,6 +54,7 @@ mod failover;
 mod linearizable;
 mod lists;
 mod locks;
+mod near_cache;
 mod op;
 mod set;
 mod shards;
@@ -232,6 +234,7 @@ pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> 
     findings.extend(transactions::check_transactions(history));
     findings.extend(locks::check_locks(history));
     findings.extend(ephemeral::check_ephemeral_keys(history));
+    findings.extend(near_cache::check_near_caches(history));
     findings.extend(settings.failover.then(|| failover::check_failovers(history)));
     findings.extend(check_replica_agreement(history));
     findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));

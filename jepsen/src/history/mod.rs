@@ -269,6 +269,8 @@ pub enum JepsenOpFunction {
     LookUp,
     /// Closes their session. It succeeds also if that has expired.
     Close,
+    /// Reads a key through a near cache. The answer to a local hit has its staleness bound.
+    NearRead,
     /// Injects a fault, until [`JepsenOpFunction::Heal`].
     Fault,
     /// Repairs what was broken.
@@ -294,6 +296,7 @@ impl JepsenOpFunction {
                 | Self::Acquire
                 | Self::Observe
                 | Self::LookUp
+                | Self::NearRead
         )
     }
 
@@ -321,6 +324,7 @@ impl JepsenOpFunction {
             Self::Register => "register",
             Self::LookUp => "look-up",
             Self::Close => "close",
+            Self::NearRead => "near-read",
             Self::Fault => "fault",
             Self::Heal => "heal",
             Self::Compare => "compare",

@@ -16,6 +16,7 @@
 //! | `unfenced-lock` | the same without fences | the same, which is false: it shows that the check can fail |
 //! | `election` | campaign, resign and look who leads | one leader at a time, each with a greater token |
 //! | `ephemeral` | store keys of several shards under a session, close it or let it expire, and read them at once | they exist as long as their session, and vanish together |
+//! | `near-cache` | read through near caches, and write | no read is older than its bound, and each client reads its own writes |
 //! | `set` | add elements, each a key of its own, and list them; at the end all through every node | an element that was acknowledged is in the set, one that certainly failed is not |
 //!
 //! Values come from one counter, so each identifies its write. Each client has one request in
@@ -47,6 +48,7 @@ mod connection;
 mod ephemeral;
 mod lists;
 mod locks;
+mod near_cache;
 mod redis;
 mod registers;
 mod reply;
@@ -104,6 +106,8 @@ pub(crate) enum WorkloadKind {
     Election,
     /// Keys of several shards that end with their session.
     Ephemeral,
+    /// Reads through the near cache of the Rust client.
+    NearCache,
 }
 
 /// What clients speak.
@@ -134,6 +138,7 @@ impl WorkloadKind {
             Self::UnfencedLock => "unfenced-lock",
             Self::Election => "election",
             Self::Ephemeral => "ephemeral",
+            Self::NearCache => "near-cache",
         }
     }
 
@@ -149,7 +154,9 @@ impl WorkloadKind {
         if protocol == WorkloadProtocol::Http && self.default_protocol() == WorkloadProtocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
-        if protocol == WorkloadProtocol::Redis && (self == Self::Retry || self.uses_sessions()) {
+        if protocol == WorkloadProtocol::Redis
+            && (matches!(self, Self::Retry | Self::NearCache) || self.uses_sessions())
+        {
             return Some("its clients speak only HTTP");
         }
         let needs_versions = matches!(self, Self::Ttl | Self::Cache) && protocol == WorkloadProtocol::Redis;
@@ -198,6 +205,8 @@ impl WorkloadKind {
             // Leave time between writes of a key; an indeterminate one weakens later checks.
             Self::Ttl => (shards.saturating_mul(10), 150),
             Self::Register => (shards.saturating_mul(2), 1000),
+            // Keys stay in use while their readers are cut off.
+            Self::NearCache => (shards.saturating_mul(2), 5000),
             Self::Cache => (CACHE_KEYS, 1000),
             Self::Set | Self::Ephemeral => (1, 1),
         };
@@ -219,6 +228,7 @@ impl WorkloadKind {
                     clients.spawn(locks::run_lock_client(session, self))
                 }
                 Self::Ephemeral => clients.spawn(ephemeral::run_ephemeral_client(session)),
+                Self::NearCache => clients.spawn(near_cache::run_near_cache_client(session, number)),
                 Self::Register | Self::Cas | Self::Counter | Self::Retry | Self::Ttl | Self::Cache => {
                     clients.spawn(registers::run_register_client(session, registers::action_weights(self)))
                 }
@@ -240,6 +250,7 @@ impl WorkloadKind {
             Self::Counter | Self::Retry | Self::Lock | Self::UnfencedLock => {
                 registers::read_all_registers(Self::Counter, shared).await;
             }
+            Self::NearCache => registers::read_all_registers(Self::Register, shared).await,
             Self::Election => locks::observe_all(shared).await,
             Self::Ephemeral => ephemeral::look_up_latest(shared).await,
             Self::Set => set::read_whole_set(shared).await,
@@ -296,6 +307,9 @@ pub(crate) struct WorkloadContext {
     /// Whether the workload is all about requests across shards, so that no client routes to leaders itself.
     always_spans_shards: bool,
     keys: RotatingKeyPool,
+    /// The mutant that the nodes are told of, which may be one of clients.
+    #[cfg(feature = "mutants")]
+    mutant: Option<String>,
 }
 
 impl WorkloadContext {
@@ -321,6 +335,8 @@ impl WorkloadContext {
             value_bytes: 0,
             is_patient: false,
             always_spans_shards: false,
+            #[cfg(feature = "mutants")]
+            mutant: None,
             keys,
         }
     }
@@ -334,6 +350,12 @@ impl WorkloadContext {
         let always_spans_shards = workload.uses_sessions()
             || protocol == WorkloadProtocol::Redis && matches!(workload, WorkloadKind::Bank | WorkloadKind::Txn);
         Self { protocol, token, always_spans_shards, value_bytes: workload.value_bytes_min(), ..self }
+    }
+
+    #[cfg(feature = "mutants")]
+    pub(crate) fn with_mutant_of(self, environment: &[(String, String)]) -> Self {
+        let named = environment.iter().find(|(name, _)| name == crate::mutants::MUTANT_ENV_VAR);
+        Self { mutant: named.map(|(_, mutant)| mutant.clone()), ..self }
     }
 
     pub(crate) fn with_patience(self, is_patient: bool) -> Self {

@@ -69,6 +69,7 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
         | WorkloadKind::Lock
         | WorkloadKind::UnfencedLock
         | WorkloadKind::Election
+        | WorkloadKind::NearCache
         | WorkloadKind::Ephemeral => &[],
     }
 }

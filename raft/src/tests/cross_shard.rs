@@ -241,6 +241,36 @@ fn a_full_disk_and_a_vanished_client_leave_no_key_locked() {
 }
 
 #[test]
+fn changes_for_near_caches_wait_for_prepared_parts_and_need_a_quorum() {
+    with_seeded_hosts(1, 5, |hosts, fabric| async move {
+        let [a, b, ..] = bootstrap(&hosts).await;
+        fabric.set_latency(Duration::from_millis(4), Duration::from_millis(6));
+        let changes = async |host: &SimHost, after: Option<&str>| {
+            host.node.changes_since(Database::ZERO, &Bytes::from(a), after, Instant::now() + TIMEOUT).await
+        };
+        let start = changes(&hosts[0], None).await.expect("it is served").position;
+        let shard = shard_of(&hosts, a);
+        let leader = leader_of(&hosts, shard);
+        // The commit may be decided from now on. Two of the nodes have no replica of the shard.
+        let poll = async {
+            let replica = hosts[leader].node.inner.replicas.get(shard).expect("it leads");
+            while replica.prepared_commit().is_none() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            join_all(hosts.iter().map(|host| changes(host, Some(&start)))).await
+        };
+        let keys = [a, b];
+        let (counted, polls) = tokio::join!(count(&hosts[1], &keys), poll);
+        counted.expect("it commits");
+        for poll in polls {
+            assert_eq!(poll.expect("it is served").keys, Some([Bytes::from(a)].into()));
+        }
+        isolate(&fabric, hosts.len(), leader);
+        assert!(matches!(changes(&hosts[leader], Some(&start)).await, Err(RequestRefusal::NoLeader { .. })));
+    });
+}
+
+#[test]
 fn an_endless_script_on_three_shards_changes_nothing_and_holds_nobody() {
     for nodes in [3, 5] {
         with_seeded_hosts(1, nodes, |hosts, _| async move {

@@ -63,11 +63,15 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
         let shard = host.node.inner.replicas.get(ShardId(1)).unwrap();
         let index = || shard.watch_progress().borrow().position.unwrap().index;
         let before = index();
+        let prefix = Bytes::new();
+        let changes = |after| host.node.changes_since(Database::ZERO, &prefix, after, deadline);
+        let position = changes(None).await.unwrap().position;
         let done = host.node.delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
         assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next().await;
         assert!(matches!(item, Ok(Some(WatchEventOrGap::Gap(ShardId(1))))), "{item:?}");
+        assert_eq!(changes(Some(&position)).await.unwrap().keys, None);
     });
 }
 

@@ -12,6 +12,7 @@ use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use self::stream::EventFraming;
 use super::route::HttpRoute;
 
+pub(super) mod changes;
 pub(super) mod channels;
 pub(super) mod leaders;
 pub(super) mod stream;

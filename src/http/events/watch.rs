@@ -19,7 +19,7 @@ use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
 
-const KNOWN_PARAMETERS: [QueryParam; 5] =
+pub(super) const KNOWN_PARAMETERS: [QueryParam; 5] =
     [QueryParam::After, QueryParam::Db, QueryParam::Prefix, QueryParam::Prefix64, QueryParam::Timeout];
 
 struct WatchEventProducer {

@@ -4,6 +4,7 @@
 mod banks;
 mod histories;
 mod lists;
+mod near_cache;
 mod registers;
 mod sessions;
 mod transactions;

@@ -130,6 +130,15 @@ impl Shard {
         Some(self.inner.indexes.request().await.ok()??.index)
     }
 
+    /// Returns an index by which every write that was acknowledged or read before the call is applied. The read index is
+    /// not one: a commit across shards takes effect when it is decided, and its part here may only be prepared.
+    pub(crate) async fn settled_read_index(&self, deadline: Instant) -> Option<u64> {
+        let index = self.inner.indexes.request().await.ok()??;
+        self.wait_for_read_index(&index, deadline).await.ok()?;
+        self.wait_for_finish(deadline).await.ok()?;
+        self.read_applied_state().position.map(|position| position.index)
+    }
+
     async fn wait_for_read_index(&self, index: &ReadIndexResponse, deadline: Instant) -> Result<(), ShardReadError> {
         let mut progress = self.watch_progress();
         let reached = progress.wait_for(|progress| index.is_reached(progress));

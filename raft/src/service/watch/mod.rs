@@ -37,6 +37,7 @@ use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 
+pub mod changes;
 mod remote;
 pub mod tail;
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   request   0                        where does the shard's log end?    an empty page there
 //!             1 | cursor | prefix      the next events                    a page; waits a moment for one
+//!             2                        the same as 0, once no earlier commit across shards is unfinished
 //! ```
 //!
 //! A node of an earlier release refuses the frame, and the next replica is asked.
@@ -15,6 +16,7 @@ use steadfast_codec::{ByteSource, DecodeError, Encode, limits};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::ChangeFeed;
+use crate::mutant::Mutant;
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -45,6 +47,7 @@ impl RemoteShardEventCache {
 enum ShardEventsRequest {
     Head,
     Read { from: WatchEventCursor, prefix: Bytes },
+    SettledHead,
 }
 
 impl ShardEventsRequest {
@@ -52,6 +55,7 @@ impl ShardEventsRequest {
         let mut out = Vec::new();
         match self {
             Self::Head => 0_u8.put(&mut out),
+            Self::SettledHead => 2_u8.put(&mut out),
             Self::Read { from, prefix } => {
                 (1_u8, from).put(&mut out);
                 out.extend_from_slice(prefix);
@@ -64,9 +68,22 @@ impl ShardEventsRequest {
         match body.read::<u8>()? {
             0 => body.expect_end().map(|()| Self::Head),
             1 => Ok(Self::Read { from: body.read()?, prefix: body }),
+            2 => body.expect_end().map(|()| Self::SettledHead),
             other => Err(DecodeError::Invalid(format!("history request {other}"))),
         }
     }
+}
+
+/// Answers a request for the end of the log.
+async fn replica_head(replica: &Shard, request: &ShardEventsRequest) -> Option<WatchEventCursor> {
+    let index = if *request != ShardEventsRequest::SettledHead {
+        replica.confirmed_read_index().await
+    } else if Mutant::UnconfirmedChanges.is_enabled() {
+        return replica.watch_history_if_fresh().map(|history| history.end_cursor());
+    } else {
+        replica.settled_read_index(Instant::now() + limits::HISTORY_RESPONSE_TIMEOUT).await
+    };
+    index.map(WatchEventCursor::after_entry)
 }
 
 impl ChangeFeed {
@@ -119,16 +136,34 @@ impl ChangeFeed {
         shard: ShardId,
         deadline: Instant,
     ) -> Result<WatchEventCursor, RequestRefusal> {
+        self.find_head(shard, &ShardEventsRequest::Head, deadline).await
+    }
+
+    /// Returns a cursor after the events of all writes that have taken effect, including those across shards.
+    pub(super) async fn settled_cursor(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> Result<WatchEventCursor, RequestRefusal> {
+        self.find_head(shard, &ShardEventsRequest::SettledHead, deadline).await
+    }
+
+    async fn find_head(
+        &self,
+        shard: ShardId,
+        request: &ShardEventsRequest,
+        deadline: Instant,
+    ) -> Result<WatchEventCursor, RequestRefusal> {
         let started = Instant::now();
         let attempts = async {
             while !self.ctx.tasks.is_stopping() {
                 if let Some(here) = self.replicas.get(shard)
-                    && let Some(index) = here.confirmed_read_index().await
+                    && let Some(head) = replica_head(&here, request).await
                 {
-                    return Ok(WatchEventCursor::after_entry(index));
+                    return Ok(head);
                 }
                 for node in self.history_sources(shard) {
-                    if let Some(page) = self.request_history_page(node, shard, &ShardEventsRequest::Head).await {
+                    if let Some(page) = self.request_history_page(node, shard, request).await {
                         return Ok(page.end);
                     }
                 }
@@ -201,10 +236,9 @@ impl ChangeFeed {
             return Err(not_now("this node is stopping"));
         }
         let page = match ShardEventsRequest::decode(body)? {
-            ShardEventsRequest::Head => {
-                let index = replica.confirmed_read_index().await;
-                WatchEventPage::empty(WatchEventCursor::after_entry(index.ok_or_else(|| not_now("no leader answers"))?))
-            }
+            request @ (ShardEventsRequest::Head | ShardEventsRequest::SettledHead) => WatchEventPage::empty(
+                replica_head(&replica, &request).await.ok_or_else(|| not_now("no leader answers"))?,
+            ),
             ShardEventsRequest::Read { from, prefix } => {
                 let history = replica.watch_history_if_fresh().ok_or_else(|| not_now("this replica is stale"))?;
                 match timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await {
@@ -229,6 +263,7 @@ mod tests {
         let read = ShardEventsRequest::Read { from: WatchEventCursor { index: 2, offset: 3 }, prefix: "a".into() };
         assert_eq!(read.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03a"[..]);
         assert_eq!(ShardEventsRequest::Head.encode(), [0][..]);
+        assert_eq!(ShardEventsRequest::SettledHead.encode(), [2][..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let bytes: Bytes = (0..length).map(|_| random.random_range(0..3)).collect();

@@ -1,0 +1,35 @@
+//! Tells the near caches of a client and its clones about their writes.
+
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+
+use super::store::NearStore;
+
+#[derive(Debug, Default)]
+pub(in crate::client) struct NearCacheRegistry(RwLock<Vec<Weak<NearStore>>>);
+
+/// A write in flight. It invalidates when it is dropped, so that failed and cancelled writes count too.
+#[derive(Debug)]
+pub(in crate::client) struct OwnWrite<'a> {
+    registry: &'a NearCacheRegistry,
+    keys: Option<&'a [Vec<u8>]>,
+}
+
+impl NearCacheRegistry {
+    pub(super) fn register(&self, store: &Arc<NearStore>) {
+        let mut stores = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        stores.retain(|store| 0 < store.strong_count());
+        stores.push(Arc::downgrade(store));
+    }
+
+    /// `None`: it may change any key.
+    pub(in crate::client) fn begin_write<'a>(&'a self, keys: Option<&'a [Vec<u8>]>) -> OwnWrite<'a> {
+        OwnWrite { registry: self, keys }
+    }
+}
+
+impl Drop for OwnWrite<'_> {
+    fn drop(&mut self) {
+        let stores = self.registry.0.read().unwrap_or_else(PoisonError::into_inner);
+        stores.iter().filter_map(Weak::upgrade).for_each(|store| store.end_own_write(self.keys));
+    }
+}
