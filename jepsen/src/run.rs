@@ -255,7 +255,9 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
         options.workload.key_pool(options.shards, options.protocol),
     );
     #[cfg(feature = "mutants")]
-    let shared = shared.with_mutant_of(&options.environment);
+    let shared = shared.with_mutant(
+        options.environment.iter().find(|it| it.0 == crate::mutants::MUTANT_ENV_VAR).map(|it| it.1.clone()),
+    );
     let shared =
         Arc::new(shared.with_workload(options.workload, options.protocol, None).with_patience(options.failover));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;

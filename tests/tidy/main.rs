@@ -152,9 +152,9 @@ fn check_seeded_randomness(source: &RepoFile) -> Vec<String> {
     complaints
 }
 
-/// The wall clock is read in one place only.
+/// The wall clock is read in one place of the server, and in one of the Rust client, which links no server code.
 fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
-    if source.path == "raft/src/sys/clock.rs" {
+    if ["raft/src/sys/clock.rs", "cli/src/client/near/clock.rs"].contains(&source.path.as_str()) {
         return Vec::new();
     }
     let reads = source.code_lines().filter(|(_, line)| has_word(line, "SystemTime"));

@@ -228,7 +228,7 @@ fn summarize_problems(findings: &[CheckerVerdictWithEvidence], outcome: &TestRun
 enum JepsenSuiteProfile {
     /// The main workloads and every fault once, within six minutes on two cores
     Ci,
-    /// Eviction on nodes short of memory, within a minute
+    /// Eviction on nodes short of memory, and near caches under kills, partitions and pauses
     Cache,
     /// Lists and queues, under kills, partitions and pauses
     Lists,
@@ -297,6 +297,7 @@ impl JepsenSuiteProfile {
             Self::Cache => vec![
                 JepsenScenario::new(WorkloadKind::Cache, &[Kill, Transfer], 10),
                 JepsenScenario::new(WorkloadKind::Cache, &[Partition, Snapshot], 10),
+                JepsenScenario::new(WorkloadKind::NearCache, &[Kill, Partition, Pause], 25),
             ],
             Self::Lists => vec![
                 JepsenScenario::new(WorkloadKind::Append, &[Kill, Partition, Pause], 25),

@@ -353,9 +353,8 @@ impl WorkloadContext {
     }
 
     #[cfg(feature = "mutants")]
-    pub(crate) fn with_mutant_of(self, environment: &[(String, String)]) -> Self {
-        let named = environment.iter().find(|(name, _)| name == crate::mutants::MUTANT_ENV_VAR);
-        Self { mutant: named.map(|(_, mutant)| mutant.clone()), ..self }
+    pub(crate) fn with_mutant(self, mutant: Option<String>) -> Self {
+        Self { mutant, ..self }
     }
 
     pub(crate) fn with_patience(self, is_patient: bool) -> Self {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::watch::KNOWN_PARAMETERS;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 
@@ -25,7 +25,14 @@ pub(in crate::http) async fn handle_changes(
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
     let db = query.db()?.unwrap_or_default();
     let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-    let changes = app.node.changes_since(db, &prefix, query.get(QueryParam::After), deadline).await;
+    let after = query.get(QueryParam::After);
+    // The position of another cluster is no error, so that a cache outlives a restore.
+    let is_position = |text: &str| !text.is_empty() && text.bytes().all(|byte| b"0123456789abcdef.-".contains(&byte));
+    if !after.is_none_or(is_position) {
+        let hint = "send the position of the previous response unchanged, or none";
+        return Err(ErrorCode::BadParameter.with_hint("`after` is not a position".to_owned(), hint));
+    }
+    let changes = app.node.changes_since(db, &prefix, after, deadline).await;
     let ConfirmedChanges { keys, position } = changes.map_err(|refusal| {
         request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &app.node.status())
     })?;
