@@ -26,6 +26,7 @@
 //!   channels     publish and subscribe
 //!   events       event streams over HTTP
 //!   client       the Rust client: routing, and its examples
+//!   near_cache   the Rust client's near cache
 //!   commands     CLI commands, also while a node is frozen
 //!   documents    every command that the documents show
 //!   dev          the same from `steadfast dev`, which starts and ends them itself
@@ -69,6 +70,7 @@ mod leaders;
 mod load;
 mod membership;
 mod memcached_import;
+mod near_cache;
 mod peers;
 mod pressure;
 mod process;
