@@ -48,8 +48,8 @@ pub struct JepsenRunCliArgs {
     #[arg(long, value_name = "NAME", default_value = "register")]
     workload: WorkloadKind,
 
-    /// Client protocol; redis also supports `register`, `cas`, `counter`, `set` and `bank` [default: http;
-    /// redis for `append`, `queue` and `txn`]
+    /// Client protocol; redis also supports `register`, `cas`, `counter`, `set` and `bank`, and memcached the
+    /// first three [default: http; redis for `append`, `queue` and `txn`]
     #[arg(long, value_name = "NAME")]
     protocol: Option<WorkloadProtocol>,
 
@@ -137,20 +137,27 @@ impl JepsenRunCliArgs {
         Ok(check::verdict_exit_code(&verdict, &outcome))
     }
 
-    fn to_run_options(&self, ours: bool, setup: ProbedHostAndServerBinary) -> Result<TestRunOptions, String> {
+    fn checked_protocol(&self, ours: bool) -> Result<WorkloadProtocol, String> {
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.default_protocol() } else { WorkloadProtocol::Http });
         if let Some(why) = self.workload.why_unsupported(protocol) {
             let with = match protocol {
                 WorkloadProtocol::Redis => "--protocol redis",
+                WorkloadProtocol::Memcached => "--protocol memcached",
                 WorkloadProtocol::Http if ours => "--protocol http",
                 WorkloadProtocol::Http => "--endpoint",
             };
             return Err(format!("{with} --workload {}: {why}", self.workload.name()));
         }
-        if !ours && protocol == WorkloadProtocol::Redis {
-            return Err("--protocol redis: with --endpoint clients speak HTTP".to_owned());
+        if !ours && protocol != WorkloadProtocol::Http {
+            let name = format!("{protocol:?}").to_lowercase();
+            return Err(format!("--protocol {name}: with --endpoint clients speak HTTP"));
         }
+        Ok(protocol)
+    }
+
+    fn to_run_options(&self, ours: bool, setup: ProbedHostAndServerBinary) -> Result<TestRunOptions, String> {
+        let protocol = self.checked_protocol(ours)?;
         let given_or_generated_schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
         if let Some((given_or_generated_schedule, path)) =
             given_or_generated_schedule.as_ref().zip(self.schedule.as_ref())
