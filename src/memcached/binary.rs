@@ -6,11 +6,10 @@
 //! ```
 
 use bytes::{Buf, BytesMut};
-use steadfast_state::commands::string::memcached::StoreMode;
 use steadfast_state::failure::FailureKind;
 
 use super::request::{
-    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, parse_number,
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, StoreMode, parse_number,
 };
 use super::response::{MEMCACHED_VERSION, MemcachedError, MemcachedResponse as Response};
 use crate::resp::ReplyBuffer;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use steadfast_codec::types::{Database, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
-use steadfast_state::commands::string::memcached::{Item, StoreMode};
+use steadfast_state::commands::string::memcached::Item;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::parser::MemcachedParser;
-use super::request::{Expiry, Format, MemcachedCommand as Command, MemcachedRequest, OperationAndArgs};
+use super::request::{Expiry, Format, MemcachedCommand as Command, MemcachedRequest, OperationAndArgs, StoreMode};
 use super::response::{MemcachedError, MemcachedResponse as Response};
 use super::{binary, meta, stats, text};
 use crate::access::audit::AuditActor;

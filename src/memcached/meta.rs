@@ -7,11 +7,11 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use steadfast_state::commands::string::memcached::{Item, StoreMode};
+use steadfast_state::commands::string::memcached::Item;
 
 use super::request::{
-    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, parse_number, take_word,
-    words,
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, StoreMode, parse_number,
+    take_word, words,
 };
 use super::response::{BAD_FORMAT, MemcachedError, MemcachedResponse as Response};
 use crate::resp::ReplyBuffer;

@@ -4,9 +4,10 @@
 //! refused request is discarded as it arrives, and a `get` is parsed a few keys at a time, so it may be of any length.
 
 use bytes::{Buf, Bytes, BytesMut};
-use steadfast_state::commands::string::memcached::StoreMode;
 
-use super::request::{Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, take_word, words};
+use super::request::{
+    Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, StoreMode, take_word, words,
+};
 use super::response::{BAD_FORMAT, MemcachedError};
 use super::{binary, meta, text};
 use crate::resp::RequestParser;

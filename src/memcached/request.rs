@@ -7,7 +7,7 @@ use steadfast_codec::limits;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::key::lease::MISSLEASE;
 use steadfast_state::commands::string::memcached::{
-    MC_CLAIM, MC_DEL, MC_GAT, MC_GET, MC_INCR, MC_SET, MC_TOUCH, StoreMode,
+    MC_APPEND, MC_CLAIM, MC_DEL, MC_GAT, MC_GET, MC_INCR, MC_SET, MC_TOUCH,
 };
 
 use super::response::{MemcachedError, MemcachedResponse};
@@ -73,6 +73,15 @@ pub(super) enum MemcachedCommand {
     Quit,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StoreMode {
+    Set,
+    Add,
+    Replace,
+    Append,
+    Prepend,
+}
+
 /// The protocol of a request, with what its response repeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Format {
@@ -123,7 +132,7 @@ impl MemcachedRequest {
             Command::Get if self.expiry.is_some() => (&MC_GAT, self.expiry),
             Command::Get | Command::Describe => (&MC_GET, None),
             Command::Touch => (&MC_TOUCH, self.expiry),
-            Command::Store(mode) => (&MC_SET, self.push_store_args(mode, &mut args)),
+            Command::Store(mode) => self.push_store_args(mode, &mut args),
             Command::StoreTooLarge => (&MC_DEL, None),
             Command::Delete => {
                 args.word_if(self.marks_stale, "STALE");
@@ -160,22 +169,22 @@ impl MemcachedRequest {
         Some((operation, args.0))
     }
 
-    /// Returns the expiry of the item, if it has one.
-    fn push_store_args(&mut self, mode: StoreMode, args: &mut CallArgs) -> Option<Expiry> {
+    /// Returns the operation, and the expiry of a new item. Without one, that gets the default of its namespace.
+    fn push_store_args(&mut self, mode: StoreMode, args: &mut CallArgs) -> (&'static CommandSpec, Option<Expiry>) {
         args.0.push(std::mem::take(&mut self.value));
-        let (word, extends) = match mode {
-            StoreMode::Set => ("", false),
-            StoreMode::Add => ("NX", false),
-            StoreMode::Replace => ("XX", false),
-            StoreMode::Append => ("APPEND", true),
-            StoreMode::Prepend => ("PREPEND", true),
-        };
-        args.word_if(mode != StoreMode::Set, word);
         args.number("FLAGS", Some(self.flags).filter(|flags| *flags != 0));
+        let is_set = |expiry: &Expiry| *expiry != Expiry(0);
+        if let StoreMode::Append | StoreMode::Prepend = mode {
+            args.word_if(mode == StoreMode::Prepend, "FRONT");
+            args.word_if(self.expiry_on_miss.is_some(), "CREATE");
+            return (&MC_APPEND, self.expiry_on_miss.filter(is_set));
+        }
+        // As in memcached, an add ignores a CAS value, and a replace with one is a `cas`.
+        self.cas = self.cas.filter(|_| mode != StoreMode::Add);
+        args.word_if(mode == StoreMode::Add, "NX");
+        args.word_if(mode == StoreMode::Replace && self.cas.is_none(), "XX");
         args.word_if(self.marks_stale, "STALE");
-        args.word_if(self.expiry_on_miss.is_some(), "CREATE");
-        // Without one, it gets the default of its namespace.
-        if extends { self.expiry_on_miss } else { self.expiry }.filter(|expiry| *expiry != Expiry(0))
+        (&MC_SET, self.expiry.filter(is_set))
     }
 
     /// Returns the call that asks for the right to fetch the item anew, if `mg` has found that someone should. It is a

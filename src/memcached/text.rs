@@ -7,11 +7,10 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use steadfast_state::commands::string::memcached::StoreMode;
 
 use super::request::{
-    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, parse_number, take_word,
-    words,
+    Expiry, Format, KEY_BYTES_MAX, MemcachedCommand as Command, MemcachedRequest, RequestHead, StoreMode, parse_number,
+    take_word, words,
 };
 use super::response::{BAD_FORMAT, MEMCACHED_VERSION, MemcachedError, MemcachedResponse as Response};
 use crate::resp::ReplyBuffer;

@@ -22,6 +22,7 @@
 //!   jepsen       the harness that injects faults, from its command line
 //!   bench        the load generator, from its command line
 //!   redis        clients that speak the Redis protocol
+//!   memcached    its protocol, and imports from it
 //!   heavy        long commands, flushes and expiry beside other clients
 //!   channels     publish and subscribe
 //!   events       event streams over HTTP
@@ -69,6 +70,7 @@ mod jepsen;
 mod leaders;
 mod load;
 mod membership;
+mod memcached;
 mod memcached_import;
 mod near_cache;
 mod peers;

@@ -292,6 +292,7 @@ operations![V0_2: [
     &string::memcached::MC_GAT,
     &string::memcached::MC_TOUCH,
     &string::memcached::MC_SET,
+    &string::memcached::MC_APPEND,
     &string::memcached::MC_DEL,
     &string::memcached::MC_INCR,
     &string::memcached::MC_CLAIM,

@@ -67,15 +67,27 @@ pub const MC_TOUCH: CommandSpec = CommandSpec {
 
 pub const MC_SET: CommandSpec = CommandSpec {
     name: "MC.SET",
-    synopsis: "key value [NX|XX|APPEND|PREPEND] [FLAGS flags] [CAS cas] [STALE] [CREATE] [EX seconds|EXAT unix-time-seconds]",
-    summary: "Stores an item, and returns its CAS value. STALE accepts an older CAS value, and marks the item. CREATE lets APPEND and PREPEND create it.",
-    cost: CommandCost::STRINGS.short_reply(),
+    synopsis: "key value [NX|XX] [FLAGS flags] [CAS cas] [STALE] [EX seconds|EXAT unix-time-seconds]",
+    summary: "Stores an item, and returns its CAS value. STALE accepts an older CAS value, and marks the item as stale.",
+    cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let (key, value) = (args.next_key()?, args.next_value()?);
-        let options = Options::parse(args, &["NX", "XX", "APPEND", "PREPEND", "FLAGS", "CAS", "STALE", "CREATE"])?;
-        args.write(|edit| store(edit.set_event_name("SET"), &key, value, &options).map(RedisReply::from))
+        let options = Options::parse(args, &["FLAGS", "NX", "XX", "CAS", "STALE"])?;
+        args.write(|edit| Ok(store(edit, &key, value, &options).into()))
     }),
     ..MC_GET
+};
+
+pub const MC_APPEND: CommandSpec = CommandSpec {
+    name: "MC.APPEND",
+    synopsis: "key value [FRONT] [CAS cas] [CREATE] [FLAGS flags] [EX seconds|EXAT unix-time-seconds]",
+    summary: "Appends or prepends to an item, and returns its CAS value. The flags and the TTL are those of a new item.",
+    handler: CommandHandler::Write(|args| {
+        let (key, value) = (args.next_key()?, args.next_value()?);
+        let options = Options::parse(args, &["FRONT", "CAS", "CREATE", "FLAGS"])?;
+        args.write(|edit| append(edit, &key, value, &options).map(RedisReply::from))
+    }),
+    ..MC_TOUCH
 };
 
 pub const MC_DEL: CommandSpec = CommandSpec {
@@ -83,7 +95,7 @@ pub const MC_DEL: CommandSpec = CommandSpec {
     synopsis: "key [CAS cas] [STALE] [EX seconds|EXAT unix-time-seconds|PERSIST]",
     summary: "Deletes an item or, with STALE, marks it so that one client replaces it while the others still read it.",
     handler: CommandHandler::Write(|args| parse_write(args, &["CAS", "STALE"], delete)),
-    ..MC_SET
+    ..MC_TOUCH
 };
 
 pub const MC_INCR: CommandSpec = CommandSpec {
@@ -93,7 +105,7 @@ pub const MC_INCR: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         parse_write(args, &["BY", "DOWN", "CAS", "CREATE", "INITIAL", "RENEW"], increment)
     }),
-    ..MC_SET
+    ..MC_TOUCH
 };
 
 pub const MC_CLAIM: CommandSpec = CommandSpec {
@@ -101,7 +113,7 @@ pub const MC_CLAIM: CommandSpec = CommandSpec {
     synopsis: "key [CAS cas]",
     summary: "Grants one client the right to replace an item that is stale or about to expire, and returns its CAS value.",
     handler: CommandHandler::Write(|args| parse_write(args, &["CAS"], claim)),
-    ..MC_SET
+    ..MC_TOUCH
 };
 
 /// The reply of these operations.
@@ -128,16 +140,6 @@ pub struct Item {
     pub value: Option<Bytes>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StoreMode {
-    #[default]
-    Set,
-    Add,
-    Replace,
-    Append,
-    Prepend,
-}
-
 #[derive(Clone, Copy, Debug, Default)]
 enum TtlChange {
     #[default]
@@ -149,7 +151,8 @@ enum TtlChange {
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option of its own")]
 struct Options {
-    mode: StoreMode,
+    must_exist: Option<bool>,
+    prepends: bool,
     flags: u32,
     cas: Option<Revision>,
     ttl: TtlChange,
@@ -176,10 +179,9 @@ impl Options {
             let word = args.next_bytes()?;
             let mut names = known.iter().chain(&["EX", "EXAT", "PERSIST"]);
             match *names.find(|name| word.eq_ignore_ascii_case(name.as_bytes())).ok_or(SYNTAX_ERROR)? {
-                "NX" => options.mode = StoreMode::Add,
-                "XX" => options.mode = StoreMode::Replace,
-                "APPEND" => options.mode = StoreMode::Append,
-                "PREPEND" => options.mode = StoreMode::Prepend,
+                "NX" => options.must_exist = Some(false),
+                "XX" => options.must_exist = Some(true),
+                "FRONT" => options.prepends = true,
                 "STALE" => options.marks_stale = true,
                 "CREATE" => options.creates = true,
                 "RENEW" => options.renews = true,
@@ -230,16 +232,15 @@ fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Resu
     Ok(ItemOutcome::Found(item))
 }
 
-fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Options) -> Result<ItemOutcome, Failure> {
-    let stored = edit.get(key);
+fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Options) -> ItemOutcome {
     let mut metadata = ValueMetadata { flags: options.flags, ..ValueMetadata::default() };
     let mut deadline = options.deadline(edit.now(), edit.default_deadline(key));
-    match (options.mode, options.cas, stored) {
-        (StoreMode::Append | StoreMode::Prepend, _, Some(_)) => return extend(edit, key, &value, options),
-        (StoreMode::Append | StoreMode::Prepend, _, None) if !options.creates => return Ok(ItemOutcome::NotStored),
-        (StoreMode::Add, _, Some(_)) | (StoreMode::Replace, None, None) => return Ok(ItemOutcome::NotStored),
-        (StoreMode::Set | StoreMode::Replace, Some(cas), _) => match stored.or_else(|| edit.miss_lease(key)) {
-            None => return Ok(ItemOutcome::NotFound),
+    if options.must_exist.is_some_and(|wanted| wanted != edit.get(key).is_some()) {
+        return ItemOutcome::NotStored;
+    }
+    if let Some(cas) = options.cas {
+        match edit.get(key).or_else(|| edit.miss_lease(key)) {
+            None => return ItemOutcome::NotFound,
             Some(current) if cas == current.revision() => {}
             // A late value may be better than the one there, but someone must still fetch the latest.
             Some(current) if options.marks_stale && cas < current.revision() => {
@@ -247,22 +248,17 @@ fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Op
                 metadata.is_claimed = current.as_string().is_some_and(|it| it.metadata().is_claimed);
                 deadline = current.deadline();
             }
-            Some(_) => return Ok(ItemOutcome::Exists),
-        },
-        (StoreMode::Set | StoreMode::Add | StoreMode::Replace | StoreMode::Append | StoreMode::Prepend, ..) => {}
+            Some(_) => return ItemOutcome::Exists,
+        }
     }
-    edit.put_and_report_if_existed(key, &value.with_metadata(metadata), deadline);
-    Ok(ItemOutcome::Stored(edit.revision_for_this_write()))
+    edit.set_event_name("SET").put_and_report_if_existed(key, &value.with_metadata(metadata), deadline);
+    ItemOutcome::Stored(edit.revision_for_this_write())
 }
 
-/// Appends or prepends to an item that exists.
-fn extend(
-    edit: &mut KeyspaceWriteView<'_>,
-    key: &Key,
-    more: &Value,
-    options: &Options,
-) -> Result<ItemOutcome, Failure> {
-    let string = edit.get_string(key)?.expect("the caller has seen it");
+fn append(edit: &mut KeyspaceWriteView<'_>, key: &Key, more: Value, options: &Options) -> Result<ItemOutcome, Failure> {
+    let Some(string) = edit.get_string(key)? else {
+        return Ok(if options.creates { store(edit, key, more, options) } else { ItemOutcome::NotStored });
+    };
     let (old, more, deadline) = (string.value_bytes(), more.as_bytes(), string.deadline());
     if options.conflicts_with(string.revision()) {
         return Ok(ItemOutcome::Exists);
@@ -270,7 +266,7 @@ fn extend(
     if edit.value_bytes_max() < old.len() + more.len() {
         return Ok(ItemOutcome::NotStored);
     }
-    let parts = if options.mode == StoreMode::Append { [old, more] } else { [more, old] };
+    let parts = if options.prepends { [more, old] } else { [old, more] };
     let value = Value::try_from(Bytes::from(parts.concat()))?;
     put_keeping_flags(edit.set_event_name("APPEND"), key, value, deadline);
     Ok(ItemOutcome::Stored(edit.revision_for_this_write()))
