@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use steadfast_codec::types::{Database, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
@@ -24,6 +25,7 @@ use crate::resp::{
     BufferedRedisConnection as Wire, CommandPipeline, LOGIN_TIMEOUT, LargeRead,
     RedisClientDisconnected as Disconnected, RedisClientInfo, RedisPortState, ReplyBuffer, RequestParser,
     RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_login_deadline,
+    yield_if_batch_is_full,
 };
 
 const DELAYED_FLUSH: MemcachedError =
@@ -44,6 +46,8 @@ struct MemcachedSession {
     pipeline: CommandPipeline,
     /// The requests still to be responded to. Those without a response get the next reply of the pipeline.
     unanswered: VecDeque<(MemcachedRequest, Option<Response>)>,
+    /// The keys of those that may take a second step. A write of one waits, so that it comes after both.
+    recaching_keys: Vec<Bytes>,
     /// Whether an error has taken the place of the rest of a `get`.
     is_get_failed: bool,
     must_close: bool,
@@ -60,6 +64,7 @@ where
         client: Arc::clone(&client),
         pipeline: CommandPipeline::default(),
         unanswered: VecDeque::new(),
+        recaching_keys: Vec::new(),
         is_get_failed: false,
         must_close: false,
     };
@@ -83,6 +88,7 @@ impl MemcachedSession {
                 with_login_deadline(self.login_deadline, || wait_for_input(wire, &parser)).await?;
                 continue;
             }
+            yield_if_batch_is_full(requests.len()).await;
             port.clients.touch_last_request_time(&self.client);
             if self.login_deadline.is_none() && !self.login.is_valid() {
                 self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
@@ -115,9 +121,17 @@ impl MemcachedSession {
         mut request: MemcachedRequest,
         wire: &mut Wire<impl AsyncWrite + Unpin>,
     ) -> Result<(), Disconnected> {
-        let response = if self.must_close {
+        // Each further batch of a failed `get` could wait for a quorum again.
+        if self.must_close || self.is_get_failed && request.is_part && self.unanswered.is_empty() {
             return Ok(());
-        } else if let Some(error) = request.error.take() {
+        }
+        if matches!(request.command, Command::Store(_)) && self.exceeds_namespace_limit(&request) {
+            request.refuse_value();
+        }
+        if request.command != Command::Get && self.recaching_keys.contains(&request.key) {
+            self.execute(wire).await?;
+        }
+        let response = if let Some(error) = request.error.take() {
             Some(Response::Error(error))
         } else if request.command == Command::Noop {
             Some(Response::Done)
@@ -135,8 +149,18 @@ impl MemcachedSession {
             self.must_close |= request.command == Command::Quit;
             return wire.send_if_large(0).await;
         };
+        if request.may_recache() {
+            self.recaching_keys.push(request.key.clone());
+        }
         self.unanswered.push_back((request, response));
         Ok(())
+    }
+
+    fn exceeds_namespace_limit(&self, request: &MemcachedRequest) -> bool {
+        let namespaces = self.port.node.namespaces();
+        let index = namespaces.binary_search_by_key_prefix(&request.key).ok().filter(|_| self.login_deadline.is_none());
+        let bytes_max = index.and_then(|index| namespaces.list()[index].value_bytes_max);
+        bytes_max.is_some_and(|bytes_max| bytes_max < request.value.len() as u64)
     }
 
     /// Checks each call by itself, so that a refusal does not fail others in its batch.
@@ -166,6 +190,7 @@ impl MemcachedSession {
             self.respond_to_executed(wire).await;
             self.pipeline.make_room_after_round(round, wire).await?;
         }
+        recycle_list(&mut self.recaching_keys);
         Ok(())
     }
 

@@ -5,9 +5,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::request::{
-    Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, StoreMode, take_word, words,
-};
+use super::request::{Format, KEY_BYTES_MAX, MemcachedCommand, MemcachedRequest, RequestHead, take_word, words};
 use super::response::{BAD_FORMAT, MemcachedError};
 use super::{binary, meta, text};
 use crate::resp::RequestParser;
@@ -79,11 +77,7 @@ impl MemcachedParser {
                 self.expected = Expected::Value(request, with_end);
                 return None;
             }
-            if request.command == MemcachedCommand::Store(StoreMode::Set) {
-                (request.command, request.marks_stale) = (MemcachedCommand::StoreTooLarge, false);
-            } else {
-                request.error = Some(MemcachedError::TooLarge);
-            }
+            request.refuse_value();
         }
         self.expected = Expected::Discarded(with_end);
         Some(request)

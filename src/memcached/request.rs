@@ -123,6 +123,20 @@ impl MemcachedRequest {
         Self { error: Some(error), ..self }
     }
 
+    /// Refuses it for the size of its value.
+    pub(super) fn refuse_value(&mut self) {
+        if self.command == MemcachedCommand::Store(StoreMode::Set) {
+            (self.command, self.marks_stale) = (MemcachedCommand::StoreTooLarge, false);
+        } else {
+            self.error = Some(MemcachedError::TooLarge);
+        }
+    }
+
+    /// Whether it may take [a second step](Self::recache_call).
+    pub(super) fn may_recache(&self) -> bool {
+        self.command == MemcachedCommand::Get && matches!(self.format, Format::Meta { .. })
+    }
+
     /// Returns its call, if it is about an item, and moves the value there.
     pub(super) fn take_call(&mut self) -> Option<OperationAndArgs> {
         use MemcachedCommand as Command;
@@ -194,7 +208,7 @@ impl MemcachedRequest {
         response: &MemcachedResponse,
         now_ms: impl FnOnce() -> u64,
     ) -> Option<OperationAndArgs> {
-        if self.command != MemcachedCommand::Get || !matches!(self.format, Format::Meta { .. }) {
+        if !self.may_recache() {
             return None;
         }
         if let MemcachedResponse::Found { item, .. } = response {

@@ -9,10 +9,12 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_cli::api::activity::ClientProtocol;
 use steadfast_codec::limits::RequestLimits;
-use steadfast_codec::types::Database;
+use steadfast_codec::types::{Database, TtlMs};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime::spawn;
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::namespace::NamespaceConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{Instant, sleep};
 
@@ -143,6 +145,8 @@ fn one_client_wins_a_miss_and_a_delete_voids_its_lease() {
         winner.check("ms k 3 C3 T100|new|mg k v N30 R50|", "HD|VA 3|new|").await;
         sleep(Duration::from_secs(60)).await;
         other.check("mg k c R50|mg k c R50|", "HD c4 W|HD c4 Z|").await;
+        // A write comes after the read before it has won.
+        winner.check("ms z 1 q|v|mg piped N30|md piped|mg piped|", "HD W|HD|EN|").await;
         // A winner that never stores is replaced.
         winner.check("mg gone N5|", "HD W|").await;
         sleep(Duration::from_secs(6)).await;
@@ -162,6 +166,29 @@ fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
         let long_key = format!("set {} 0 0 9|flush_all|", "k".repeat(251));
         client.check(&long_key, "CLIENT_ERROR bad command line format|").await;
         client.check("get a b|", "VALUE b 0 1|v|END|").await;
+    });
+}
+
+#[test]
+fn namespace_limits_hold_for_values_and_touches() {
+    with_node(1, async |node| {
+        let namespace = NamespaceConfig {
+            name: "n".into(),
+            prefix: "n:".into(),
+            quota_bytes: Some(1_000),
+            policy: Some(EvictionPolicy::VolatileLru),
+            default_ttl: Some(TtlMs(100_000)),
+            value_bytes_max: Some(600),
+        };
+        let deadline = Instant::now() + Duration::from_secs(10);
+        node.edit_namespaces(|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        client.check("ma n:count N0 t|md n:count q|ms n:a 1|v|mg n:a t|", "HD t100|HD|HD t100|").await;
+        let store = |key, bytes| format!("ms {key} {bytes}|{}|", "v".repeat(bytes));
+        client.check(&(store("n:a", 601) + "mg n:a|"), "SERVER_ERROR object too large for cache|EN|").await;
+        // Only one of them fits without a TTL.
+        let persist = store("n:a", 600) + "touch n:a 0|" + &store("n:b", 600) + "touch n:b 0|";
+        client.check(&persist, "HD|TOUCHED|HD|SERVER_ERROR out of memory storing object|").await;
     });
 }
 

@@ -9,6 +9,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use steadfast_codec::limits;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -69,6 +70,7 @@ where
         let parsed = wire.parse_buffered(&mut parser, session.needs_login(), &mut requests);
         let was_silent = requests.is_empty();
         if !was_silent {
+            yield_if_batch_is_full(requests.len()).await;
             port.clients.touch_last_request_time(&wire.client);
             session.execute_pipeline(requests.drain(..), &mut pipeline, wire).await?;
             recycle_list(&mut requests);
@@ -135,6 +137,13 @@ async fn wait_for_input<S: AsyncRead + Unpin>(
         return Err(RedisClientDisconnected);
     }
     Ok(())
+}
+
+/// Lets other connections run. A flood of commands that need no shard would otherwise never wait.
+pub(crate) async fn yield_if_batch_is_full(commands: usize) {
+    if limits::BATCH_CALLS_MAX <= commands {
+        tokio::task::yield_now().await;
+    }
 }
 
 /// Runs a step, unless the login deadline passes first. A future passed by value would be copied twice.

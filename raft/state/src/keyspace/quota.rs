@@ -64,7 +64,9 @@ impl Keyspace {
             let Ok(index) = settings.binary_search_by_key_prefix(key) else { continue };
             let [before, after] =
                 [before.as_ref(), self.stored.get(key)].map(|stored| stored.filter(|it| it.exists_at(self.now)));
-            if before.map(StoredKeyValue::revision) == after.map(StoredKeyValue::revision) {
+            // Memcached's `touch` changes a deadline, but no revision.
+            let version = |stored: &StoredKeyValue| (stored.revision(), stored.deadline());
+            if before.map(version) == after.map(version) {
                 continue;
             }
             if let Some(bytes_max) = settings.list()[index].value_bytes_max

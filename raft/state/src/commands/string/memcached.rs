@@ -291,7 +291,7 @@ fn delete(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Res
 fn increment(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Result<ItemOutcome, Failure> {
     let now = edit.now();
     let (sum, flags, deadline) = match edit.get_string(key)? {
-        None if options.creates => (options.initial, 0, options.deadline(now, edit.default_deadline(key))),
+        None if options.creates => (options.initial, 0, options.deadline(now, None)),
         None => return Ok(ItemOutcome::NotFound),
         Some(string) if options.conflicts_with(string.revision()) => return Ok(ItemOutcome::Exists),
         Some(string) => {
@@ -302,7 +302,8 @@ fn increment(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> 
         }
     };
     let (text, metadata) = (Bytes::from(sum.to_string()), ValueMetadata { flags, ..ValueMetadata::default() });
-    let value = Value::try_from(text.clone())?.with_metadata(metadata);
+    let (value, deadline) =
+        (Value::try_from(text.clone())?.with_metadata(metadata), edit.deadline_or_default(key, deadline));
     edit.set_event_name("INCRBY").put_and_report_if_existed(key, &value, deadline);
     let cas = edit.revision_for_this_write();
     Ok(ItemOutcome::Found(Item { metadata, cas, ttl_s: ttl_s(deadline, now), value: Some(text) }))
