@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
-use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
+use steadfast_state::commands::paged::ReplyPart;
 use steadfast_state::commands::string::memcached::Item;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -45,7 +45,7 @@ struct MemcachedSession {
     login_deadline: Option<Instant>,
     pipeline: CommandPipeline,
     /// The requests still to be responded to. Those without a response get the next reply of the pipeline.
-    unanswered: VecDeque<(MemcachedRequest, Option<Response>)>,
+    unanswered: VecDeque<(Box<MemcachedRequest>, Option<Response>)>,
     /// The keys of those that may take a second step. A write of one waits, so that it comes after both.
     recaching_keys: Vec<Bytes>,
     /// Whether an error has taken the place of the rest of a `get`.
@@ -83,7 +83,7 @@ impl MemcachedSession {
             wire.stream.is_allowed = self.login_deadline.is_none();
             let fatal = wire.parse_buffered(&mut parser, self.login_deadline.is_some(), &mut requests).err();
             let is_fatal = fatal.is_some();
-            requests.extend(fatal.map(|request| MemcachedRequest { is_quiet: false, ..*request }));
+            requests.extend(fatal.map(|request| Box::new(MemcachedRequest { is_quiet: false, ..*request })));
             if requests.is_empty() {
                 with_login_deadline(self.login_deadline, || wait_for_input(wire, &parser)).await?;
                 continue;
@@ -93,12 +93,14 @@ impl MemcachedSession {
             if self.login_deadline.is_none() && !self.login.is_valid() {
                 self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
             }
+            self.unanswered.reserve(requests.len());
             for request in requests.drain(..) {
                 self.submit(request, wire).await?;
             }
             self.execute(wire).await?;
             self.must_close |= is_fatal;
-            self.recycle(&mut requests);
+            recycle_list(&mut requests);
+            self.recycle();
             wire.recycle_input();
             wire.memory.release_commands(0, 0);
             with_login_deadline(self.login_deadline, || wire.send_replies(0)).await?;
@@ -107,10 +109,9 @@ impl MemcachedSession {
         Ok(())
     }
 
-    fn recycle(&mut self, requests: &mut Vec<MemcachedRequest>) {
+    fn recycle(&mut self) {
         let mut unanswered = Vec::from(std::mem::take(&mut self.unanswered));
         recycle_list(&mut unanswered);
-        recycle_list(requests);
         self.unanswered = unanswered.into();
         self.pipeline.recycle();
     }
@@ -118,11 +119,12 @@ impl MemcachedSession {
     /// Queues a request about an item. Any other runs after those before it.
     async fn submit(
         &mut self,
-        mut request: MemcachedRequest,
+        mut request: Box<MemcachedRequest>,
         wire: &mut Wire<impl AsyncWrite + Unpin>,
     ) -> Result<(), Disconnected> {
         // Each further batch of a failed `get` could wait for a quorum again.
-        if self.must_close || self.is_get_failed && request.is_part && self.unanswered.is_empty() {
+        if self.must_close || self.is_get_failed && self.unanswered.is_empty() {
+            self.is_get_failed = request.has_more;
             return Ok(());
         }
         if matches!(request.command, Command::Store(_)) && self.exceeds_namespace_limit(&request) {
@@ -199,10 +201,17 @@ impl MemcachedSession {
             && let Some(mut response) = known.take().or_else(|| self.pipeline.next_reply().map(Response::from))
         {
             let (request, _) = self.unanswered.pop_front().expect("it was the first");
-            if let Some(call) = request.recache_call(&response, || self.port.node.wall_ms()) {
-                response = Box::pin(self.ask_to_recache(&request, call, response)).await;
+            if request.may_recache() {
+                response = self.after_recaching(&request, response).await;
             }
             self.respond(&request, response, &mut wire.replies);
+        }
+    }
+
+    async fn after_recaching(&self, request: &MemcachedRequest, response: Response) -> Response {
+        match request.recache_call(&response, || self.port.node.wall_ms()) {
+            Some(call) => Box::pin(self.ask_to_recache(request, call, response)).await,
+            None => response,
         }
     }
 
@@ -231,10 +240,22 @@ impl MemcachedSession {
         Response::Found { item, value_bytes, has_won: won.is_some() }
     }
 
-    fn respond(&mut self, request: &MemcachedRequest, mut response: Response, out: &mut ReplyBuffer) {
+    fn respond(&mut self, request: &MemcachedRequest, response: Response, out: &mut ReplyBuffer) {
+        if let Some(end) = self.begin_response(request, response, out) {
+            out.put_raw(end);
+        }
+    }
+
+    /// Appends a response, with as much of its value as it has. Returns what follows the value, if that is sent.
+    fn begin_response(
+        &mut self,
+        request: &MemcachedRequest,
+        mut response: Response,
+        out: &mut ReplyBuffer,
+    ) -> Option<&'static [u8]> {
         if self.is_get_failed {
-            self.is_get_failed = request.is_part;
-            return;
+            self.is_get_failed = request.has_more;
+            return None;
         }
         match &response {
             // Only the meta protocol knows leases.
@@ -253,7 +274,7 @@ impl MemcachedSession {
                 out.put_raw(error.to_line().as_bytes());
                 self.must_close = true;
             }
-            Response::Error(_) => self.is_get_failed = request.is_part,
+            Response::Error(_) => self.is_get_failed = request.has_more,
             Response::Found { .. }
             | Response::Stored(_)
             | Response::Done
@@ -262,10 +283,11 @@ impl MemcachedSession {
             | Response::NotStored
             | Response::Stats(_) => {}
         }
-        if let (Some(end), Response::Found { item, .. }) = (render(request, &response, out), response) {
-            out.put_value(item.value.unwrap_or_default());
-            out.put_raw(end);
+        let end = render(request, &response, out)?;
+        if let Response::Found { item: Item { value: Some(value), .. }, .. } = response {
+            out.put_value(value);
         }
+        Some(end)
     }
 
     /// Responds to the next request, whose value is too large to be held, a page at a time.
@@ -278,51 +300,34 @@ impl MemcachedSession {
         let kept = self.pipeline.buffered_reply_bytes();
         wire.send_replies(kept).await?;
         let opened = async { open_large_read(read?, &self.login.node, ReadConsistency::Linearizable).await }.await;
-        let (mut stream, mut fields, mut value_end) = (opened.map_err(RedisReply::from), Vec::new(), None);
-        'pages: while let Ok(pages) = &mut stream {
+        let (mut stream, mut reply_bytes, mut value_end) = (opened.map_err(RedisReply::from), 0, None);
+        while let Ok(pages) = &mut stream {
             for part in next_reply_page(pages, kept, wire).await? {
-                match (part, value_end) {
-                    (ReplyPart::Begin { shape: ReplyShape::List, .. }, _) => fields.push(RedisReply::Done),
-                    // The item has changed, and is no longer large.
-                    (ReplyPart::Whole(reply), _) if fields.is_empty() => stream = Err(reply),
-                    (ReplyPart::End, None) => stream = Err(RedisReply::List(fields.split_off(1))),
-                    (ReplyPart::Whole(field), _) => fields.push(field),
-                    (ReplyPart::Begin { len, .. }, _) => {
-                        let item = Item::from_fields(&fields[1..], None).ok_or(Disconnected)?;
-                        value_end = self.begin_streamed_value(&request, item, len, &mut wire.replies).await;
+                match part {
+                    // The item has gone meanwhile.
+                    ReplyPart::Whole(reply) => stream = Err(reply),
+                    ReplyPart::Begin { len, .. } => reply_bytes = usize::try_from(len).expect("it is in memory"),
+                    ReplyPart::Piece(bytes) if value_end.is_some() => wire.replies.put_value(bytes),
+                    ReplyPart::Piece(first) => {
+                        let item = Item::from_reply(first).ok_or(Disconnected)?;
+                        let found =
+                            Response::Found { item, value_bytes: reply_bytes - Item::HEADER_BYTES, has_won: false };
+                        let found = self.after_recaching(&request, found).await;
+                        value_end = self.begin_response(&request, found, &mut wire.replies);
                         if value_end.is_none() {
                             return Ok(());
                         }
                     }
-                    (ReplyPart::Piece(bytes), _) => wire.replies.put_value(bytes),
-                    (ReplyPart::End, Some(end)) => {
-                        wire.replies.put_raw(end);
-                        break 'pages;
+                    ReplyPart::End => {
+                        wire.replies.put_raw(value_end.unwrap_or_default());
+                        return Ok(());
                     }
                 }
             }
             wire.send_replies(kept).await?;
         }
-        if let Err(reply) = stream {
-            self.unanswered.push_front((request, Some(reply.into())));
-        }
+        self.unanswered.push_front((request, stream.err().map(Response::from)));
         Ok(())
-    }
-
-    /// Appends a response up to its value of `len` bytes. Returns what follows that, unless the value is not wanted.
-    async fn begin_streamed_value(
-        &self,
-        request: &MemcachedRequest,
-        item: Item,
-        len: u64,
-        out: &mut ReplyBuffer,
-    ) -> Option<&'static [u8]> {
-        let value_bytes = usize::try_from(len).expect("a value fits into memory");
-        let mut response = Response::Found { item, value_bytes, has_won: false };
-        if let Some(call) = request.recache_call(&response, || self.port.node.wall_ms()) {
-            response = self.ask_to_recache(request, call, response).await;
-        }
-        if self.is_get_failed { None } else { render(request, &response, out) }
     }
 
     /// Runs a request that is not about an item, or any request before login.
@@ -392,7 +397,7 @@ impl MemcachedSession {
 /// Appends a response up to its value. Returns what follows that, if the value is to be sent.
 fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
     match &request.format {
-        Format::Text => text::render(request, response, out).then_some(b"\r\n"),
+        Format::Text => text::render(request, response, out),
         Format::Meta { flags } => meta::render(request, flags, response, out).then_some(b"\r\n"),
         Format::Binary { opcode, opaque } => binary::render(request, (*opcode, *opaque), response, out).then_some(b""),
     }

@@ -105,7 +105,8 @@ impl MemcachedParser {
 }
 
 impl RequestParser for MemcachedParser {
-    type Request = MemcachedRequest;
+    /// Boxed, since it is large and moves through several queues.
+    type Request = Box<MemcachedRequest>;
     type Error = FatalRequest;
 
     fn parse_next(
@@ -113,7 +114,7 @@ impl RequestParser for MemcachedParser {
         input: &mut BytesMut,
         needs_login: bool,
         room_bytes: usize,
-    ) -> Result<Option<MemcachedRequest>, FatalRequest> {
+    ) -> Result<Option<Self::Request>, FatalRequest> {
         loop {
             let value_bytes = if let Expected::Value(_, bytes) = self.expected { bytes } else { 0 };
             let has_work = !input.is_empty() || matches!(self.expected, Expected::Value(..) | Expected::Keys { .. });
@@ -149,6 +150,11 @@ impl RequestParser for MemcachedParser {
                     None
                 }
                 Expected::Keys { request, keys, ends_line } => match take_word(keys) {
+                    Some(key) if *ends_line && keys.is_empty() => {
+                        let last = MemcachedRequest { key, has_more: false, ..std::mem::take(request) };
+                        self.expected = Expected::Request;
+                        Some(last)
+                    }
                     Some(key) => Some(MemcachedRequest { key, ..request.clone() }),
                     None if *ends_line => {
                         self.expected = Expected::Request;
@@ -161,13 +167,13 @@ impl RequestParser for MemcachedParser {
                     }
                 },
             };
-            if parsed.is_some() {
-                return Ok(parsed);
+            if let Some(request) = parsed {
+                return Ok(Some(request.into()));
             }
         }
     }
 
-    fn request_memory_bytes(request: &MemcachedRequest) -> usize {
+    fn request_memory_bytes(request: &Self::Request) -> usize {
         let flags_bytes = if let Format::Meta { flags } = &request.format { flags.len() } else { 0 };
         REQUEST_OVERHEAD_BYTES + request.value.len() + flags_bytes
     }

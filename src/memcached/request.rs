@@ -28,8 +28,8 @@ pub(super) struct MemcachedRequest {
     pub(super) error: Option<MemcachedError>,
     /// `noreply`, or a quiet mode. Each protocol has its own rule for what is left out.
     pub(super) is_quiet: bool,
-    /// Whether it is for one of the keys of a text `get`, which [`MemcachedCommand::Noop`] ends.
-    pub(super) is_part: bool,
+    /// Whether more of its text `get` follows: other keys, or a [`MemcachedCommand::Noop`] for its end.
+    pub(super) has_more: bool,
     /// Whether a text `get` returns the CAS value.
     pub(super) returns_cas: bool,
     pub(super) key: Bytes,

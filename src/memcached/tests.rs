@@ -108,6 +108,18 @@ fn expiry_is_seconds_up_to_thirty_days_and_a_unix_time_beyond() {
 }
 
 #[test]
+fn touch_keeps_the_cas_value_and_padded_counters_count() {
+    with_node(1, async |node| {
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        client
+            .check("ms a 1 c|v|touch a 9|gats 20 a|cas a 0 0 1 1|w|", "HD c1|TOUCHED|VALUE a 0 1 1|v|END|STORED|")
+            .await;
+        client.check("ms n 3|9  |incr n 1|", "HD|10|").await;
+        client.check("ms new 1 MP|x|ms new 1 MP N5 F3|x|mg new t f v|", "NS|HD|VA 1 t5 f3|x|").await;
+    });
+}
+
+#[test]
 fn flags_follow_a_value_through_redis_commands_until_it_is_replaced() {
     with_node(6, async |node| {
         let mut client = MemcachedTestClient::connect(&open_port(&node, None));
@@ -295,7 +307,7 @@ fn random_stream(random: &mut StdRng) -> Vec<u8> {
     stream
 }
 
-fn parse_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<Result<MemcachedRequest, Box<MemcachedRequest>>> {
+fn parse_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<Result<Box<MemcachedRequest>, Box<MemcachedRequest>>> {
     let (mut parser, mut input, mut parsed) = (MemcachedParser::new(64), BytesMut::new(), Vec::new());
     for piece in stream.chunks(piece_bytes) {
         input.extend_from_slice(piece);

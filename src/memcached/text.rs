@@ -75,7 +75,7 @@ fn parse_get(name: &[u8], mut rest: Bytes) -> RequestHead {
     } else if words(&rest).next().is_none() {
         request.error = Some(MemcachedError::UnknownCommand);
     }
-    RequestHead::BeforeKeys(MemcachedRequest { is_part: true, returns_cas: name.ends_with(b"s"), ..request }, rest)
+    RequestHead::BeforeKeys(MemcachedRequest { has_more: true, returns_cas: name.ends_with(b"s"), ..request }, rest)
 }
 
 fn parse_store(mut request: MemcachedRequest, args: &[&[u8]], has_cas: bool) -> RequestHead {
@@ -113,10 +113,10 @@ fn parse_args(request: &mut MemcachedRequest, args: &[&[u8]]) -> Result<(), Memc
     if KEY_BYTES_MAX < request.key.len() { Err(BAD_FORMAT) } else { Ok(()) }
 }
 
-/// Appends a response up to its value. Returns whether that follows.
-pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> bool {
+/// Appends a response up to its value. Returns what follows that, if it is to be sent.
+pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut ReplyBuffer) -> Option<&'static [u8]> {
     let line = match (response, request.command) {
-        _ if request.is_quiet => return false,
+        _ if request.is_quiet => return None,
         (Response::Error(error), _) => &error.to_line(),
         (Response::Found { item, value_bytes, .. }, Command::Get) => {
             out.put_raw(b"VALUE ");
@@ -127,11 +127,13 @@ pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut 
                 out.put_decimal(number);
             }
             out.put_raw(b"\r\n");
-            return true;
+            return Some(if request.has_more { b"\r\n" } else { b"\r\nEND\r\n" });
         }
         (Response::Found { .. }, Command::Touch) => "TOUCHED\r\n",
-        (Response::Found { .. }, _) => return true,
-        (Response::NotFound, Command::Get) | (Response::Done, Command::Quit) => return false,
+        (Response::Found { .. }, _) => return Some(b"\r\n"),
+        (Response::NotFound, Command::Get) if request.has_more => return None,
+        (Response::Done, Command::Quit) => return None,
+        (Response::NotFound, Command::Get) | (Response::Done, Command::Noop) => "END\r\n",
         (Response::NotFound, _) => "NOT_FOUND\r\n",
         (Response::Stored(_), _) | (Response::Done, Command::Store(_)) => "STORED\r\n",
         (Response::Exists, _) => "EXISTS\r\n",
@@ -141,11 +143,10 @@ pub(super) fn render(request: &MemcachedRequest, response: &Response, out: &mut 
             "END\r\n"
         }
         (Response::Done, Command::Delete) => "DELETED\r\n",
-        (Response::Done, Command::Noop) => "END\r\n",
         (Response::Done, Command::Stats) => "RESET\r\n",
         (Response::Done, Command::Version) => &format!("VERSION {MEMCACHED_VERSION}\r\n"),
         (Response::Done, _) => "OK\r\n",
     };
     out.put_raw(line.as_bytes());
-    false
+    None
 }

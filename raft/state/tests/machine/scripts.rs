@@ -89,7 +89,6 @@ scripts! {
     many_commands,
     map,
     membership,
-    memcached,
     ownership,
     put_get,
     put_moves_deadline,

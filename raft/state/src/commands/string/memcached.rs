@@ -3,10 +3,16 @@
 //! An item is a string with its [metadata](ValueMetadata), and its CAS value is its revision. A missing key with a
 //! [lease](crate::commands::key::lease) looks like an item without a value. Events are named as those of Redis
 //! where it has the like.
+//!
+//! An item's reply is one string, which is cheaper to build and to forward than a list.
+//!
+//! ```text
+//!   flags u32 | is stale | is claimed | CAS u64 | TTL in seconds i64 | has a value | value
+//! ```
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
+use steadfast_codec::{ByteSource, Encode, limits};
 
 use super::put_keeping_flags;
 use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
@@ -22,7 +28,7 @@ use crate::permissions::AclCategory;
 pub const MC_GET: CommandSpec = CommandSpec {
     name: "MC.GET",
     synopsis: "key",
-    summary: "Returns a string as a memcached item: flags, CAS value, TTL in seconds, whether it is stale, whether it is claimed, and value.",
+    summary: "Returns a string as a memcached item: 23 bytes with its flags, CAS value and TTL, then its value.",
     category: AclCategory::String,
     keys: KeySpec::FIRST,
     cost: CommandCost::ARGUMENTS.value_reply(),
@@ -32,11 +38,12 @@ pub const MC_GET: CommandSpec = CommandSpec {
             let Some(string) = view.get_string(&key)? else {
                 return Ok(lease_outcome(view.stored_keyspace().unexpired_miss_lease(&key), view.now()).into());
             };
+            // Before it is copied.
             let bytes_max = limits::REPLY_BYTES_MAX.max(view.reply_budget().remaining_bytes());
             if bytes_max < string.value_bytes().len() && !view.is_paged() {
                 return Err(limit::STRING_REPLY_TOO_LARGE);
             }
-            Ok(ItemOutcome::Found(Item::of(string, view.now())).into())
+            Ok(Item::without_value(string, view.now()).to_reply(Some(string.value_bytes())))
         })
     }),
 };
@@ -225,7 +232,11 @@ fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Resu
     let Some(string) = edit.get_string(key)? else { return Ok(lease_outcome(edit.miss_lease(key), edit.now())) };
     let (before, now) = (string.deadline(), edit.now());
     let deadline = options.deadline(now, before);
-    let item = Item { ttl_s: ttl_s(deadline, now), ..Item::of(string, now) };
+    let item = Item {
+        ttl_s: ttl_s(deadline, now),
+        value: Some(string.value().into_bytes()),
+        ..Item::without_value(string, now)
+    };
     if deadline != before {
         edit.set_event_name("GETEX").set_deadline_keeping_revision(key, deadline);
     }
@@ -332,19 +343,24 @@ fn ttl_s(deadline: Option<LogTime>, now: LogTime) -> i64 {
 }
 
 impl Item {
-    fn of(string: &StoredString, now: LogTime) -> Self {
-        let (ttl_s, value) = (ttl_s(string.deadline(), now), Some(string.value().into_bytes()));
-        Self { metadata: string.metadata(), cas: string.revision(), ttl_s, value }
+    /// The bytes of a reply before the value.
+    pub const HEADER_BYTES: usize = 23;
+
+    fn without_value(string: &StoredString, now: LogTime) -> Self {
+        Self { metadata: string.metadata(), cas: string.revision(), ttl_s: ttl_s(string.deadline(), now), value: None }
     }
 
-    /// Reads the fields of a reply that precede the value.
-    pub fn from_fields(fields: &[RedisReply], value: Option<Bytes>) -> Option<Self> {
-        use RedisReply::Integer;
-        let [Integer(flags), Integer(cas), Integer(ttl_s), Integer(stale), Integer(claimed)] = *fields else {
-            return None;
-        };
-        let metadata = ValueMetadata { flags: flags.try_into().ok()?, is_stale: stale != 0, is_claimed: claimed != 0 };
-        Some(Self { metadata, cas: Revision(cas.cast_unsigned()), ttl_s, value })
+    fn to_reply(&self, value: Option<&[u8]>) -> RedisReply {
+        let mut reply = Vec::with_capacity(Self::HEADER_BYTES + value.map_or(0, <[u8]>::len));
+        (self.metadata, self.cas, self.ttl_s, value.is_some()).put(&mut reply);
+        reply.extend_from_slice(value.unwrap_or_default());
+        RedisReply::Bytes(reply.into())
+    }
+
+    /// Reads a reply, or its start.
+    pub fn from_reply(mut reply: Bytes) -> Option<Self> {
+        let (metadata, cas, ttl_s, has_value): (_, _, _, bool) = reply.read().ok()?;
+        Some(Self { metadata, cas, ttl_s, value: has_value.then_some(reply) })
     }
 }
 
@@ -355,12 +371,7 @@ const STATUSES: [(ItemOutcome, &str); 3] =
 impl From<ItemOutcome> for RedisReply {
     fn from(outcome: ItemOutcome) -> Self {
         match outcome {
-            ItemOutcome::Found(Item { metadata: ValueMetadata { flags, is_stale, is_claimed }, cas, ttl_s, value }) => {
-                let fields = [flags.into(), cas.0.cast_signed(), ttl_s, is_stale.into(), is_claimed.into()];
-                Self::List(
-                    fields.into_iter().map(Self::Integer).chain([value.map_or(Self::Nil, Self::Bytes)]).collect(),
-                )
-            }
+            ItemOutcome::Found(item) => item.to_reply(item.value.as_deref()),
             ItemOutcome::Stored(cas) => Self::Integer(cas.0.cast_signed()),
             ItemOutcome::Deleted => Self::Done,
             ItemOutcome::NotFound => Self::Nil,
@@ -378,10 +389,7 @@ impl TryFrom<RedisReply> for ItemOutcome {
     #[expect(clippy::wildcard_enum_match_arm, reason = "these operations have no other replies")]
     fn try_from(reply: RedisReply) -> Result<Self, Failure> {
         let outcome = match reply {
-            RedisReply::List(mut fields) => {
-                let value = if let Some(RedisReply::Bytes(value)) = fields.pop() { Some(value) } else { None };
-                Item::from_fields(&fields, value).map(Self::Found)
-            }
+            RedisReply::Bytes(reply) => Item::from_reply(reply).map(Self::Found),
             RedisReply::Integer(cas) => Some(Self::Stored(Revision(cas.cast_unsigned()))),
             RedisReply::Done => Some(Self::Deleted),
             RedisReply::Nil => Some(Self::NotFound),
