@@ -198,9 +198,9 @@ fn namespace_limits_hold_for_values_and_touches() {
         client.check("ma n:count N0 t|md n:count q|ms n:a 1|v|mg n:a t|", "HD t100|HD|HD t100|").await;
         let store = |key, bytes| format!("ms {key} {bytes}|{}|", "v".repeat(bytes));
         client.check(&(store("n:a", 601) + "mg n:a|"), "SERVER_ERROR object too large for cache|EN|").await;
-        // Only one of them fits without a TTL.
-        let persist = store("n:a", 600) + "touch n:a 0|" + &store("n:b", 600) + "touch n:b 0|";
-        client.check(&persist, "HD|TOUCHED|HD|SERVER_ERROR out of memory storing object|").await;
+        // Both are there until their entry ends, but only one fits without a TTL.
+        let persist = store("n:a", 600) + &store("n:b", 600) + "touch n:a 0|touch n:b 0|";
+        client.check(&persist, "HD|HD|TOUCHED|SERVER_ERROR out of memory storing object|").await;
     });
 }
 
