@@ -334,12 +334,11 @@ impl MemcachedSession {
     async fn run_server_command(&mut self, request: &MemcachedRequest) -> Response {
         let needs_login = self.login_deadline.is_some();
         match (request.command, &request.format) {
-            (Command::Quit | Command::Version, _) => Response::Done,
             // This tells clients that they need no login.
             (Command::ListMechanisms | Command::Authenticate, _) if has_no_token_or_users(&self.port.node) => {
                 Response::Error(MemcachedError::UnknownCommand)
             }
-            (Command::ListMechanisms, _) => Response::Done,
+            (Command::Quit | Command::Version | Command::ListMechanisms, _) => Response::Done,
             (Command::Authenticate, _) => {
                 let mut parts = request.value.splitn(3, |byte| *byte == 0).skip(1);
                 self.log_in(parts.next().zip(parts.next()).filter(|_| request.key == "PLAIN")).await

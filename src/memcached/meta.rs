@@ -169,12 +169,11 @@ pub(super) fn render(request: &MemcachedRequest, flags: &[u8], response: &Respon
 fn returned_number(flag: u8, command: Command, response: &Response) -> Option<i64> {
     Some(match (flag, command, response) {
         (b'c', _, Response::Found { item: Item { cas, .. }, .. } | Response::Stored(cas)) => cas.0.cast_signed(),
-        (b'c', Command::Store(_), _) => 0,
         (b't', _, Response::Found { item, .. }) => item.ttl_s,
         (b'f', Command::Get, Response::Found { item, .. }) => item.metadata.flags.into(),
         (b's', Command::Get, Response::Found { value_bytes, .. }) => i64::try_from(*value_bytes).ok()?,
-        // Reads leave no trace in an item, and some clients always ask for these.
-        (b'h' | b'l', Command::Get, Response::Found { .. }) => 0,
+        // A refused store has no CAS value. Reads leave no trace in an item, and some clients always ask for `h` and `l`.
+        (b'c', Command::Store(_), _) | (b'h' | b'l', Command::Get, Response::Found { .. }) => 0,
         _ => return None,
     })
 }

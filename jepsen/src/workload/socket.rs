@@ -2,8 +2,6 @@
 //!
 //! It is closed after a timeout, because a late reply would be matched to the wrong command.
 
-#![expect(clippy::result_large_err, reason = "there are few, and each ends an operation")]
-
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

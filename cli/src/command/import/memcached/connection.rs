@@ -1,10 +1,10 @@
 //! The address of a memcached, and a connection that has logged in.
 
 use std::io;
-use std::time::Instant;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
+use tokio::time::Instant;
 
 use crate::command::error::CliError;
 use crate::command::import::socket::{SourceSocket, SourceSocketAddress};

@@ -100,6 +100,7 @@ fn dump_keys(connection: &mut MemcachedSourceConnection, mut file: impl Write, p
 }
 
 /// Returns the first line of the reply, after waiting a while for the crawler to be free.
+#[expect(clippy::disallowed_methods, reason = "a source is read with blocking calls")]
 fn begin_dump(connection: &mut MemcachedSourceConnection, scope: &str) -> io::Result<Vec<u8>> {
     let began = Instant::now();
     loop {

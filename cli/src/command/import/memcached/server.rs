@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::connection::{MemcachedSourceConnection, quote_reply, server_io_error, unexpected_reply_error};
 use super::key_list::{ListedMemcachedKey, MemcachedKeyList};

@@ -62,11 +62,12 @@ pub const MC_TOUCH: CommandSpec = CommandSpec {
     summary: "Does the same as MC.GAT, but leaves out the value.",
     cost: CommandCost::STRINGS.short_reply(),
     handler: CommandHandler::Write(|args| {
-        parse_write(args, &[], |edit, key, options| match touch(edit, key, options)? {
-            ItemOutcome::Found(item) => {
-                Ok(ItemOutcome::Found(Item { value: item.value.map(|_| Bytes::new()), ..item }))
+        parse_write(args, &[], |edit, key, options| {
+            let mut outcome = touch(edit, key, options)?;
+            if let ItemOutcome::Found(Item { value: Some(value), .. }) = &mut outcome {
+                value.clear();
             }
-            missing => Ok(missing),
+            Ok(outcome)
         })
     }),
     ..MC_GAT
