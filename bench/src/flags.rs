@@ -288,7 +288,7 @@ mod tests {
             (&["--token-file", "/nowhere"], "/nowhere cannot be read"),
             (&["--report", "/nowhere/a.html"], "/nowhere/a.html cannot be written"),
             (&["--endpoint", "nowhere"], "HOST:PORT"),
-            (&["compare", "--with", "mysql"], "steadfast, etcd, valkey, redis or bare"),
+            (&["compare", "--with", "mysql"], "steadfast, etcd, valkey, redis, memcached or bare"),
             (&["compare", "--rounds", "0"], "0 is not in 1..="),
             (&["--keys", "5", "compare"], "--keys <COUNT> does not apply to `compare`"),
         ] {
