@@ -42,7 +42,7 @@ const LIMIT_BYTES_MIN: u64 = 256 << 20;
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// Maximum threads. Each uses a few of the node's reserved file descriptors.
 const THREADS_MAX: usize = 64;
-/// Maximum default thread count: all threads share one log and one connection per peer.
+/// Maximum default thread count: all threads share one log and one connection per peer for Raft.
 const THREADS_DEFAULT_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not 0");
 
 #[derive(Clone, Debug, PartialEq, Eq)]

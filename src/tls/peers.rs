@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rustls::Error;
-use steadfast_raft::sys::net::{self, Nonce, PeerAddress, PeerListener, PeerNetwork, TcpNetwork};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
+use steadfast_raft::sys::net::{MovableStream, Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream, TcpNetwork};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::stream::MaybeTlsStream;
@@ -33,7 +33,7 @@ impl PeerNetwork for TlsNet {
         TcpNetwork.resolve(address)
     }
 
-    fn connect<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<net::PeerStream>> {
+    fn connect<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<PeerStream>> {
         async move {
             match self.0.connect(connect_tcp(address).await?).await {
                 Err(error) if self.0.allows_plaintext() && suggests_plaintext_peer(&error) => {
@@ -42,13 +42,13 @@ impl PeerNetwork for TlsNet {
                         %error,
                         "the peer has no TLS; connecting in plaintext"
                     );
-                    Ok(split_stream(MaybeTlsStream::Plain(connect_tcp(address).await?)))
+                    Ok(PeerStream::split(MaybeTlsStream::Plain(connect_tcp(address).await?)))
                 }
                 Err(error) if suggests_plaintext_peer(&error) => {
                     let why = format!("the peer does not use TLS ({error}): check its --tls-cert");
                     Err(io::Error::new(error.kind(), why))
                 }
-                connected => Ok(split_stream(connected?)),
+                connected => Ok(PeerStream::split(connected?)),
             }
         }
         .boxed()
@@ -64,13 +64,14 @@ impl PeerNetwork for TlsNet {
 }
 
 impl PeerListener for PeerTlsListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(net::PeerStream, String)>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(PeerStream, String)>> {
         async {
             let (stream, from) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
             let tls = self.tls.clone();
             let opening = async move { tls.accept_tls_or_plaintext(stream, TlsPortKind::Peers).await }.boxed();
-            Ok((split_stream(LazyHandshakeStream::Handshaking(opening)), from.to_string()))
+            let stream = MovableStream::new(LazyHandshakeStream::Handshaking(opening), LazyHandshakeStream::socket);
+            Ok((PeerStream::split(stream), from.to_string()))
         }
         .boxed()
     }
@@ -85,11 +86,6 @@ async fn connect_tcp(address: &PeerAddress) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address.0.as_str()).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
-}
-
-fn split_stream(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> net::PeerStream {
-    let (reader, writer) = split(stream);
-    net::PeerStream { reader: Box::new(reader), writer: Box::new(writer) }
 }
 
 /// Whether the error suggests that the other end does not speak TLS.
@@ -111,6 +107,13 @@ enum LazyHandshakeStream {
 }
 
 impl LazyHandshakeStream {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        match self {
+            Self::Open(stream) => Some(stream.socket()),
+            Self::Handshaking(_) => None,
+        }
+    }
+
     fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut MaybeTlsStream>>> {
         if let Self::Handshaking(opening) = self {
             *self = Self::Open(ready!(opening.as_mut().poll(context))?);

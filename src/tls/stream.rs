@@ -36,6 +36,13 @@ impl MaybeTlsStream {
         matches!(self, Self::Plain(_))
     }
 
+    pub(super) fn socket(&mut self) -> &mut TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Encrypted(stream) => stream.get_mut().0.socket(),
+        }
+    }
+
     pub(crate) fn into_split(self) -> (MaybeTlsReadHalf, MaybeTlsWriteHalf) {
         match self {
             Self::Plain(stream) => {

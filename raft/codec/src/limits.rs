@@ -290,6 +290,10 @@ pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 /// Longest handshake message after its fixed head. It must hold [`BOOTS_KEPT_MAX`] nonces.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+/// Most connections for forwarded reads that a node opens to one peer.
+pub const READ_CONNECTIONS_PER_PEER_MAX: usize = 7;
+/// Most that it opens to all peers together. It therefore accepts no more either.
+pub const READ_CONNECTIONS_MAX: usize = 64;
 /// Most accepted peer connections.
 pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
 /// File descriptors reserved for the log, snapshots and peer connections, which clients cannot use.

@@ -24,8 +24,9 @@ use super::resend::{OutcomeQuery, TaggedWrite};
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
+use crate::sys::runtime;
 use crate::transport::frame::{BODY_BYTES_MAX, PeerRefusalReason, PeerRequestRefusal};
-use crate::transport::offload::{OffloadTarget, RequestOffloader};
+use crate::transport::offload::RequestOffloader;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
@@ -125,17 +126,17 @@ impl RequestRouter {
         let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
         let thread = match request {
             ForwardedRequest::Get(_) | ForwardedRequest::Calls(_) | ForwardedRequest::Scan(_) => {
-                OffloadTarget::AnyThread
+                runtime::current_thread()
             }
             ForwardedRequest::Write(_) | ForwardedRequest::Keyless(_) | ForwardedRequest::Tagged(_) => {
-                OffloadTarget::InOrderOn(group.shard.0 as usize)
+                group.shard.0 as usize
             }
             ForwardedRequest::Change(_)
             | ForwardedRequest::MapVersion
             | ForwardedRequest::Cut
             | ForwardedRequest::Outcome(_)
             | ForwardedRequest::Leader(_)
-            | ForwardedRequest::Participant(_) => OffloadTarget::InOrderOn(0),
+            | ForwardedRequest::Participant(_) => 0,
         };
         let router = Arc::clone(self);
         let serve = move || async move { router.serve_forwarded(group, &request, deadline).await };

@@ -92,6 +92,10 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         true
     }
 
+    fn is_client_read(&self) -> bool {
+        true
+    }
+
     fn allows_any_replica(&self) -> bool {
         matches!(self.consistency, ReadConsistency::Stale { .. }) || Mutant::FollowerRead.is_enabled()
     }
@@ -140,6 +144,10 @@ impl ShardRequest for ShardKeyScanRequest {
     }
 
     fn is_read_only(&self) -> bool {
+        true
+    }
+
+    fn is_client_read(&self) -> bool {
         true
     }
 

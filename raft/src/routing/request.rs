@@ -28,6 +28,11 @@ pub(crate) trait ShardRequest: Send + Sync + Sized {
         self.is_read_only()
     }
 
+    /// Whether it is a client's read: frequent, and free to overtake other requests on its way to a peer.
+    fn is_client_read(&self) -> bool {
+        false
+    }
+
     /// Whether any replica may serve it, not the leader's alone.
     fn allows_any_replica(&self) -> bool {
         false

@@ -29,6 +29,7 @@ use crate::sys::net::{PeerAddress, PeerStream};
 
 pub(super) struct AuthenticatedStream {
     pub(super) stream: PeerStream,
+    pub(super) purpose: ConnectionPurpose,
     pub(super) member: Option<ClusterAndNodeId>,
     /// The boot of the peer's process.
     pub(super) boot: BootNumber,
@@ -117,7 +118,7 @@ pub(super) async fn connect_to_any(
     };
     let presented = theirs.info;
     let (member, boot) = (presented.member, presented.current_boot().boot);
-    Ok((AuthenticatedStream { stream, member, boot, address }, presented))
+    Ok((AuthenticatedStream { stream, purpose: hello.purpose, member, boot, address }, presented))
 }
 
 fn connect_timeout_error(address: &PeerAddress) -> DisconnectReason {

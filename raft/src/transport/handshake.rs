@@ -10,8 +10,8 @@
 //! ```
 //!
 //! `what` is 1 for a hello, 2 for a refusal, 3 for a challenge, 4 for a proof and 5 for a seal. The last three carry no
-//! purpose or ids. `purpose` is 1 for requests, 2 for snapshots and 3 for bootstrap. A cluster or node of 0 means none,
-//! a `to` of 0 any listener. The rest of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32
+//! purpose or ids. `purpose` is 1 for requests, 2 for snapshots, 3 for bootstrap and 4 for reads. A cluster or node of 0
+//! means none, a `to` of 0 any listener. The rest of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32
 //! | peer text | http text | zone text | build
 //! text` ([`super::boots`], [`steadfast_codec`]), that of a refusal is [`super::refusal`]'s, that of a challenge
 //! is a nonce of 32 bytes, that of a proof a nonce and a MAC of 32, that of a seal a MAC.

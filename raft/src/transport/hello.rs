@@ -41,6 +41,18 @@ pub(crate) enum ConnectionPurpose {
     Snapshot = 2,
     /// Cluster bootstrap: the ends need not be members.
     Bootstrap = 3,
+    /// The reads that one thread forwards ([`super::reads`]). Since release 0.3.
+    Reads = 4,
+}
+
+impl ConnectionPurpose {
+    /// Returns such a connection's part of a limit. A peer's connections for reads together stay within one limit.
+    pub(super) fn share_of(self, limit_bytes: usize) -> usize {
+        match self {
+            Self::Reads => limit_bytes / limits::READ_CONNECTIONS_PER_PEER_MAX,
+            Self::Requests | Self::Snapshot | Self::Bootstrap => limit_bytes,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,6 +251,7 @@ impl HandshakeHeader {
                     1 => ConnectionPurpose::Requests,
                     2 => ConnectionPurpose::Snapshot,
                     3 => ConnectionPurpose::Bootstrap,
+                    4 => ConnectionPurpose::Reads,
                     other => {
                         return Err(DecodeError::Invalid(format!("a connection for purpose {other}")));
                     }

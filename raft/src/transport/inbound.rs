@@ -99,9 +99,14 @@ async fn handle_connection(
     }
     let purpose = hello.purpose;
     let about = InboundPeerInfo { node, member, purpose, number, boot: hello.info.current_boot().boot };
-    let end = serve_inbound(&inner, known.as_deref(), about, stream).await;
-    if purpose == ConnectionPurpose::Bootstrap {
-        return tracing::debug!(from, %end, "bootstrap connection closed");
+    let serving = serve_inbound(Arc::clone(&inner), known, about, stream);
+    let end = if purpose == ConnectionPurpose::Reads {
+        inner.threads.run_on(inner.next_thread_for_reads(), serving).await
+    } else {
+        serving.await
+    };
+    if matches!(purpose, ConnectionPurpose::Bootstrap | ConnectionPurpose::Reads) {
+        return tracing::debug!(from, ?purpose, %end, "connection closed");
     }
     let is_news = inner.should_log_rejection(&from, &end);
     log_disconnect_maybe_stop_node(&inner, node, &PeerAddress(from), &end, is_news);
@@ -186,7 +191,9 @@ fn validate_caller(
     handshake::validate_dialler_identity(own, hello, known || is_news)?;
     match hello.purpose {
         ConnectionPurpose::Bootstrap => Ok(()),
-        ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => (inner.callbacks.accept)(&hello.info),
+        ConnectionPurpose::Requests | ConnectionPurpose::Snapshot | ConnectionPurpose::Reads => {
+            (inner.callbacks.accept)(&hello.info)
+        }
     }
 }
 
@@ -199,11 +206,12 @@ struct InboundPeerInfo {
 }
 
 async fn serve_inbound(
-    inner: &Arc<PeerTransportInner>,
-    peer: Option<&PeerState>,
+    inner: Arc<PeerTransportInner>,
+    peer: Option<Arc<PeerState>>,
     remote: InboundPeerInfo,
     stream: PeerStream,
 ) -> DisconnectReason {
+    let (inner, peer) = (&inner, peer.as_deref());
     // A caller without a node id cannot be superseded, so this never changes.
     let nobody = watch::LatestValueSender::default();
     let newest = peer.map_or_else(|| nobody.subscribe(), |peer| peer.newest.subscribe());
@@ -308,15 +316,16 @@ impl InboundPeerConnection<'_> {
 
     /// Whether another request may start. If not, the peer's queue fills instead (back-pressure).
     fn can_start_request(&self) -> bool {
+        let bytes_max = self.remote.purpose.share_of(limits::SEND_QUEUE_BYTES_MAX);
         self.running.len() < limits::FRAMES_INFLIGHT_MAX
-            && self.running_bytes < limits::SEND_QUEUE_BYTES_MAX
-            && self.outgoing.pending_bytes() < limits::SEND_QUEUE_BYTES_MAX
+            && self.running_bytes < bytes_max
+            && self.outgoing.pending_bytes() < bytes_max
     }
 
     /// Whether requests in progress may go on. A small request can have a large response, which takes no memory until
     /// it is built, and then delays every acknowledgement behind it.
     fn can_buffer_responses(&self) -> bool {
-        self.outgoing.pending_bytes() < limits::RESPONSES_QUEUED_BYTES_MAX
+        self.outgoing.pending_bytes() < self.remote.purpose.share_of(limits::RESPONSES_QUEUED_BYTES_MAX)
     }
 
     /// Asks the peer to stop sending requests.
@@ -388,7 +397,12 @@ impl InboundPeerConnection<'_> {
         })?;
         let bootstrap =
             matches!(kind, PeerRequestKind::Claim | PeerRequestKind::Release | PeerRequestKind::InitializeGroup);
-        if bootstrap != (self.remote.purpose == ConnectionPurpose::Bootstrap) {
+        let is_allowed = match self.remote.purpose {
+            ConnectionPurpose::Bootstrap => bootstrap,
+            ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => !bootstrap,
+            ConnectionPurpose::Reads => matches!(kind, PeerRequestKind::Forward | PeerRequestKind::Sightings),
+        };
+        if !is_allowed {
             let text = format!("{kind:?} does not belong on this connection");
             return Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text));
         }

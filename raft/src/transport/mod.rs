@@ -9,7 +9,7 @@
 //!
 //! Each node dials each other node: the dialler sends requests, the acceptor responds.
 //! All that is queued when a connection gets to write goes out in one write, so the heartbeats of many
-//! groups cost one packet. A snapshot gets a connection of its own.
+//! groups cost one packet. A snapshot gets a connection of its own, and so do the reads of each thread ([`reads`]).
 //!
 //! Nodes that change address at the same time find each other through any node that both reach: peers gossip addresses
 //! once a second ([`exchange`]).
@@ -38,10 +38,12 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
@@ -50,7 +52,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::offload::RequestOffloader;
 use crate::sys::net::{PeerAddress, PeerNetwork};
-use crate::sys::runtime::{self, Task, watch};
+use crate::sys::runtime::{self, AbortOnDrop, RuntimeHandlePool, Task, watch};
 
 pub mod boots;
 pub mod bootstrap;
@@ -71,6 +73,7 @@ pub(crate) mod offload;
 mod outbound;
 mod parts;
 pub mod peer_state;
+mod reads;
 #[cfg(test)]
 mod tests;
 
@@ -143,9 +146,13 @@ impl fmt::Debug for TransportCallbacks {
 
 struct PeerTransportInner {
     net: Arc<dyn PeerNetwork>,
+    threads: RuntimeHandlePool,
     token: ClusterToken,
     callbacks: TransportCallbacks,
     peers: Mutex<BTreeMap<NodeId, PeerStateAndDialTask>>,
+    /// A copy of `peers` that every forwarded request reads, so without a lock.
+    peer_states: ArcSwap<BTreeMap<NodeId, Arc<PeerState>>>,
+    accepted_read_connections: AtomicUsize,
     /// The task that accepts connections.
     listening: Mutex<Vec<Task<()>>>,
     /// Accepted connections. `None` after the shutdown.
@@ -161,6 +168,7 @@ struct PeerTransportInner {
 struct PeerStateAndDialTask {
     state: Arc<PeerState>,
     task: Task<()>,
+    _read_tasks: Vec<AbortOnDrop<()>>,
 }
 
 impl PeerTransportInner {
@@ -169,7 +177,19 @@ impl PeerTransportInner {
     }
 
     fn peer_state(&self, node: NodeId) -> Option<Arc<PeerState>> {
-        self.lock_peers().get(&node).map(|dialled| Arc::clone(&dialled.state))
+        self.peer_states.load().get(&node).cloned()
+    }
+
+    /// Must follow each change of the peers, under their lock.
+    fn publish_peers(&self, peers: &BTreeMap<NodeId, PeerStateAndDialTask>) {
+        let states = peers.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.state)));
+        self.peer_states.store(Arc::new(states.collect()));
+    }
+
+    /// Returns each thread in turn, but the main one only if it is alone: it has the connections for all requests.
+    fn next_thread_for_reads(&self) -> usize {
+        let number = self.accepted_read_connections.fetch_add(1, Ordering::Relaxed);
+        number.checked_rem(self.threads.count() - 1).map_or(0, |other| other + 1)
     }
 
     /// Returns a node that has just authenticated. One that is newer than the local map becomes a peer, because it may
@@ -179,6 +199,7 @@ impl PeerTransportInner {
         let mut peers = self.lock_peers();
         if is_news && !peers.contains_key(&node) && peers.len() < limits::NODES_MAX {
             peers.insert(node, self.spawn_dialler(node, address));
+            self.publish_peers(&peers);
         }
         peers.get(&node).map(|dialled| Arc::clone(&dialled.state))
     }
@@ -199,9 +220,9 @@ impl PeerTransportInner {
     }
 
     fn spawn_dialler(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> PeerStateAndDialTask {
-        let state = Arc::new(PeerState::new(node, address.clone()));
+        let state = Arc::new(PeerState::new(node, address.clone(), self.threads.count()));
         let keeping = outbound::maintain_connection(Arc::clone(self), Arc::clone(&state));
-        PeerStateAndDialTask { state, task: runtime::spawn(keeping) }
+        PeerStateAndDialTask { _read_tasks: reads::spawn_diallers(self, &state), state, task: runtime::spawn(keeping) }
     }
 
     fn take_inbound_tasks(&self) -> Vec<Task<()>> {
@@ -260,6 +281,7 @@ impl PeerTransport {
     /// Listens for peers, accepting only those that know `token`. Call it inside [`crate::sys::runtime::with_seed`].
     pub(crate) async fn start(
         net: Arc<dyn PeerNetwork>,
+        threads: RuntimeHandlePool,
         listen: &PeerAddress,
         token: ClusterToken,
         callbacks: TransportCallbacks,
@@ -268,9 +290,12 @@ impl PeerTransport {
         let address = listener.address();
         let inner = Arc::new(PeerTransportInner {
             net,
+            threads,
             token,
             callbacks,
             peers: Mutex::default(),
+            peer_states: ArcSwap::default(),
+            accepted_read_connections: AtomicUsize::new(0),
             listening: Mutex::default(),
             tasks: Mutex::new(Some(Vec::new())),
             closing: watch::LatestValueSender::default(),
@@ -305,6 +330,7 @@ impl PeerTransport {
                 None => drop(peers.insert(*node, self.inner.spawn_dialler(*node, address))),
             }
         }
+        self.inner.publish_peers(&peers);
     }
 
     /// Returns a node of the cluster, other than this one.
@@ -370,6 +396,7 @@ impl PeerTransport {
     pub(crate) async fn shutdown(&self) {
         let mut tasks = self.inner.take_inbound_tasks();
         let peers = std::mem::take(&mut *self.inner.lock_peers());
+        self.inner.publish_peers(&BTreeMap::new());
         tasks.extend(peers.into_values().map(|dialled| dialled.task));
         tasks.iter().for_each(Task::abort);
         for task in tasks {

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::{pending, poll};
 use steadfast_codec::limits;
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
 
 use crate::sys::runtime::RuntimeHandlePool;
 
@@ -26,50 +25,24 @@ struct UncollectedResponses {
     collected: Notify,
 }
 
-/// Where a request is served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OffloadTarget {
-    /// On the next thread in turn.
-    AnyThread,
-    /// On this thread, where it is first polled after the requests before it. That poll must not build a large response.
-    InOrderOn(usize),
-}
-
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 impl RequestOffloader {
-    /// Returns the response that `serve` builds. If the connection ends, so does its task.
+    /// Returns the response that `serve` builds on `thread`. If the connection ends, so does its task.
+    ///
+    /// It is first polled after the requests before it. That poll must not build a large response.
     pub(crate) async fn run<F>(
         &self,
         threads: &RuntimeHandlePool,
-        target: OffloadTarget,
+        thread: usize,
         serve: impl FnOnce() -> F + Send + 'static,
     ) -> Bytes
     where
         F: Future<Output = Bytes> + Send + 'static,
     {
-        let thread = match target {
-            OffloadTarget::AnyThread => threads.next_in_turn(),
-            OffloadTarget::InOrderOn(thread) => thread,
-        };
-        if threads.is_main(thread) {
+        if threads.is_current(thread) {
             return serve().await;
         }
         let uncollected = Arc::clone(&self.0);
-        let task = threads.spawn_on(thread, Box::pin(async move { uncollected.build(serve(), target).await }));
-        let _abort = AbortOnDrop(task.abort_handle());
-        let response = match task.await.map_err(tokio::task::JoinError::try_into_panic) {
-            Ok(response) => response,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // Its thread has stopped with the node. Only a lost connection says that the outcome is unknown.
-            Err(Err(_cancelled)) => std::future::pending().await,
-        };
+        let response = threads.run_on(thread, Box::pin(async move { uncollected.build(serve()).await })).await;
         if limits::RESPONSES_QUEUED_BYTES_MAX <= self.0.bytes.fetch_sub(response.len(), SeqCst) {
             self.0.collected.notify_waiters();
         }
@@ -78,11 +51,8 @@ impl RequestOffloader {
 }
 
 impl UncollectedResponses {
-    async fn build(&self, serve: impl Future<Output = Bytes>, target: OffloadTarget) -> Bytes {
+    async fn build(&self, serve: impl Future<Output = Bytes>) -> Bytes {
         let mut serve = pin!(serve);
-        if target == OffloadTarget::AnyThread {
-            self.wait_for_room().await;
-        }
         loop {
             if let Poll::Ready(response) = poll!(&mut serve) {
                 self.bytes.fetch_add(response.len(), SeqCst);
@@ -115,20 +85,20 @@ mod tests {
     use super::*;
     use crate::sys::runtime::{RuntimeThreadsGuard, with_seed};
 
-    const OTHER_THREAD: OffloadTarget = OffloadTarget::InOrderOn(1);
+    const OTHER_THREAD: usize = 1;
 
     fn two_threads() -> (RuntimeHandlePool, RuntimeThreadsGuard) {
         RuntimeHandlePool::start(&Handle::current(), NonZeroUsize::new(2).unwrap(), Duration::ZERO).unwrap()
     }
 
     #[tokio::test]
-    async fn offloaded_requests_take_turns_on_all_threads() {
+    async fn offloaded_requests_run_on_the_numbered_thread() {
         with_seed(1, async {
             let ((threads, _guard), offloader) = (two_threads(), RequestOffloader::default());
             let mut were_elsewhere = Vec::new();
-            for _ in 0..4 {
+            for thread in 0..4 {
                 let name = || async { Bytes::from(std::thread::current().name().unwrap().to_owned()) };
-                were_elsewhere.push(offloader.run(&threads, OffloadTarget::AnyThread, name).await == "node-1");
+                were_elsewhere.push(offloader.run(&threads, thread, name).await == "node-1");
             }
             assert_eq!(were_elsewhere, [false, true, false, true]);
         })

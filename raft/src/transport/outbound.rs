@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::PeerTransportInner;
 use super::closing::{DisconnectReason, send_goodbye};
 use super::connect::{self, AuthenticatedStream, PeerConnectError};
-use super::exchange::{self, PeerStatusMessage};
+use super::exchange::{self, GossipedAddress, PeerStatusMessage};
 use super::frame::{
     FrameWriteBuffer, GO_AWAY, GOODBYE, LARGE_RESPONSE, PeerFrameReader, PeerRequestKind, RESPONSE_PART,
 };
@@ -108,11 +108,12 @@ pub(super) async fn serve_outbound(
     link: &PeerLink,
     connection: AuthenticatedStream,
 ) -> DisconnectReason {
-    let AuthenticatedStream { stream, member, boot, .. } = connection;
+    let AuthenticatedStream { stream, purpose, member, boot, .. } = connection;
     let mut asking = OutboundPeerConnection {
         inner,
         peer,
         link,
+        exchanges_status: purpose != ConnectionPurpose::Reads,
         member,
         boot,
         newest: peer.newest.subscribe(),
@@ -136,6 +137,7 @@ struct OutboundPeerConnection<'a> {
     inner: &'a PeerTransportInner,
     peer: &'a PeerState,
     link: &'a PeerLink,
+    exchanges_status: bool,
     member: Option<ClusterAndNodeId>,
     boot: BootNumber,
     newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
@@ -193,7 +195,9 @@ impl OutboundPeerConnection<'_> {
                 read = self.reader.fill_buffer() => self.dispatch_received_frames(read)?,
                 () = self.link.wait_for_queued(), if idle => {}
                 response = await_exchange_response(&mut self.exchange) => self.on_exchange_response(response)?,
-                () = self.peer.exchange_now.notified(), if self.exchange.is_none() => self.send_status_exchange(),
+                () = self.peer.exchange_now.notified(), if self.exchanges_status && self.exchange.is_none() => {
+                    self.send_status_exchange();
+                }
             }
         }
     }
@@ -230,7 +234,10 @@ impl OutboundPeerConnection<'_> {
         if limits::PEER_SILENCE_MAX <= self.last_heard.elapsed() {
             return Err(idle_timeout_error(self.peer.node));
         }
-        if self.exchange.is_none() {
+        if !self.exchanges_status {
+            // As a sign of life.
+            self.send_addresses(&[]);
+        } else if self.exchange.is_none() {
             self.send_status_exchange();
         }
         Ok(())
@@ -241,8 +248,12 @@ impl OutboundPeerConnection<'_> {
         own.health.take_if(|_| !self.peer.supports_health_reports());
         let asked = self.link.enqueue_request(PeerRequestKind::Exchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
+        self.send_addresses(&self.inner.addresses_to_gossip(self.peer.node));
+    }
+
+    fn send_addresses(&self, addresses: &[GossipedAddress]) {
+        let seen = exchange::encode_addresses(addresses);
         // The response is ignored: the peer may not know this kind of request.
-        let seen = exchange::encode_addresses(&self.inner.addresses_to_gossip(self.peer.node));
         drop(self.link.enqueue_request(PeerRequestKind::Sightings, GroupId::default(), seen));
     }
 

@@ -16,7 +16,7 @@ use super::link::{PeerLink, PendingPeerResponse, RequestNotSent};
 use super::peer_state::{PeerAnnouncement, PeerCounters, PeerState, UnreachableReason, to_millis};
 use super::{PeerTransportInner, outbound};
 use crate::sys::net::PeerAddress;
-use crate::sys::runtime::{self, Task};
+use crate::sys::runtime::{self, AbortOnDrop};
 
 /// Another node of the cluster. Cheap to clone; all clones are one peer.
 #[derive(Clone)]
@@ -44,6 +44,18 @@ impl PeerHandle {
         body: Bytes,
     ) -> Result<PendingPeerResponse, RequestNotSent> {
         self.state.link.enqueue_request(kind, group, body)
+    }
+
+    /// Queues a forwarded read, if possible on this thread's own connection. It keeps no order with other requests.
+    pub(crate) fn forward_read(&self, group: GroupId, body: Bytes) -> Result<PendingPeerResponse, RequestNotSent> {
+        let links = &self.state.read_links;
+        let Some(own) = (runtime::current_thread() % (links.len() + 1)).checked_sub(1).map(|index| &links[index])
+        else {
+            return self.request(PeerRequestKind::Forward, group, body);
+        };
+        own.link.enqueue_request(PeerRequestKind::Forward, group, body.clone()).or_else(|_closed_or_full| {
+            self.request(PeerRequestKind::Forward, group, body).inspect(|_| own.wanted.notify_one())
+        })
     }
 
     /// Whether requests can be sent now.
@@ -116,7 +128,7 @@ impl PeerHandle {
             drop(opened);
             outbound::log_disconnect_maybe_stop_node(&inner, node, &address, &cause, true);
         });
-        Ok(SnapshotLink { link, task })
+        Ok(SnapshotLink { link, _task: AbortOnDrop(task) })
     }
 }
 
@@ -124,7 +136,7 @@ impl PeerHandle {
 #[derive(Debug)]
 pub(crate) struct SnapshotLink {
     link: PeerLink,
-    task: Task<()>,
+    _task: AbortOnDrop<()>,
 }
 
 impl SnapshotLink {
@@ -136,11 +148,5 @@ impl SnapshotLink {
         body: Bytes,
     ) -> Result<PendingPeerResponse, RequestNotSent> {
         self.link.enqueue_request(kind, group, body)
-    }
-}
-
-impl Drop for SnapshotLink {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
-use steadfast_codec::limits::ROUND_TRIPS_KEPT;
+use steadfast_codec::limits::{READ_CONNECTIONS_PER_PEER_MAX, ROUND_TRIPS_KEPT};
 use steadfast_codec::types::{BootNumber, NodeId, ReleaseVersion};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -22,6 +22,8 @@ use crate::sys::runtime::watch;
 pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) link: PeerLink,
+    /// For threads 1, 2 and so on.
+    pub(super) read_links: Box<[ReadLink]>,
     /// Which process and connection of the peer is the newest. Older ones close.
     pub(super) newest: watch::LatestValueSender<PeerLatestBootAndConnectionId>,
     /// Notified when the peer has just connected to us, so that we dial back at once.
@@ -41,6 +43,13 @@ pub(super) struct PeerState {
     /// Milliseconds from `origin` to the last contact, plus 1; 0 for never.
     pub(super) heard_ms: AtomicU64,
     pub(super) counters: PeerCounters,
+}
+
+/// Carries the reads that one thread forwards ([`super::reads`]).
+pub(super) struct ReadLink {
+    pub(super) link: PeerLink,
+    /// Notified when a read had to take the peer's main link.
+    pub(super) wanted: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -91,10 +100,12 @@ pub(crate) struct PeerAnnouncement {
 }
 
 impl PeerState {
-    pub(super) fn new(node: NodeId, listed: PeerAddress) -> Self {
+    pub(super) fn new(node: NodeId, listed: PeerAddress, threads: usize) -> Self {
+        let read_link = |_| ReadLink { link: PeerLink::new(node), wanted: Notify::new() };
         Self {
             node,
             link: PeerLink::new(node),
+            read_links: (1..threads).take(READ_CONNECTIONS_PER_PEER_MAX).map(read_link).collect(),
             newest: watch::LatestValueSender::default(),
             redial: Notify::new(),
             moved: Notify::new(),
@@ -144,8 +155,11 @@ impl PeerState {
 
     /// Whether its release has [`NodeHealthReport`](super::exchange::NodeHealthReport) in exchanges.
     pub(super) fn supports_health_reports(&self) -> bool {
-        let release = self.lock_addresses().announced.as_ref().and_then(|it| ReleaseVersion::parse(&it.build));
-        Some(ReleaseVersion::V0_3) <= release
+        Some(ReleaseVersion::V0_3) <= self.release()
+    }
+
+    pub(super) fn release(&self) -> Option<ReleaseVersion> {
+        self.lock_addresses().announced.as_ref().and_then(|it| ReleaseVersion::parse(&it.build))
     }
 
     pub(super) fn set_listed_address(&self, address: PeerAddress) {

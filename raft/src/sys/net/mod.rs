@@ -10,8 +10,10 @@ use steadfast_codec::limits;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
+pub use movable::MovableStream;
 pub use sim::SimHostNetwork;
 
+mod movable;
 pub mod sim;
 
 /// Where a node listens for its peers: `host:port`, resolved anew at each connect.
@@ -47,6 +49,13 @@ pub trait PeerListener: fmt::Debug + Send {
 pub struct PeerStream {
     pub reader: Box<dyn AsyncRead + Send + Unpin>,
     pub writer: Box<dyn AsyncWrite + Send + Unpin>,
+}
+
+impl PeerStream {
+    pub fn split(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {
+        let (reader, writer) = tokio::io::split(stream);
+        Self { reader: Box::new(reader), writer: Box::new(writer) }
+    }
 }
 
 impl fmt::Debug for PeerStream {
@@ -89,7 +98,12 @@ impl PeerNetwork for TcpNetwork {
     }
 
     fn connect<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<PeerStream>> {
-        async { into_peer_stream(TcpStream::connect(address.0.as_str()).await?) }.boxed()
+        async {
+            let stream = TcpStream::connect(address.0.as_str()).await?;
+            stream.set_nodelay(true)?;
+            Ok(PeerStream::split(stream))
+        }
+        .boxed()
     }
 
     fn listen<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
@@ -106,7 +120,8 @@ impl PeerListener for TcpPeerListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(PeerStream, String)>> {
         async {
             let (stream, from) = self.listener.accept().await?;
-            Ok((into_peer_stream(stream)?, from.to_string()))
+            stream.set_nodelay(true)?;
+            Ok((PeerStream::split(MovableStream::new(stream, |socket| Some(socket))), from.to_string()))
         }
         .boxed()
     }
@@ -114,10 +129,4 @@ impl PeerListener for TcpPeerListener {
     fn address(&self) -> PeerAddress {
         self.address.clone()
     }
-}
-
-fn into_peer_stream(stream: TcpStream) -> io::Result<PeerStream> {
-    stream.set_nodelay(true)?;
-    let (reader, writer) = stream.into_split();
-    Ok(PeerStream { reader: Box::new(reader), writer: Box::new(writer) })
 }

@@ -28,6 +28,7 @@ mod threads;
 pub mod watch;
 
 use self::freezer::SimProcessFreezer;
+pub(crate) use self::threads::current_thread;
 pub use self::threads::{RuntimeHandlePool, RuntimeThreadsGuard};
 
 /// tokio, with numbers drawn from the seeds of tasks.
@@ -38,6 +39,16 @@ pub struct SeededRuntime(SeededTokio);
 
 /// A task spawned by [`spawn`]. Dropping it detaches the task; `abort` ends it.
 pub type Task<T> = tokio::task::JoinHandle<T>;
+
+/// A task that ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct AbortOnDrop<T>(pub(crate) Task<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
 
 /// Runs `future` with the randomness of `seed`.
 pub fn with_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {

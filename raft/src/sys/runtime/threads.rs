@@ -6,8 +6,10 @@
 //! ```
 //!
 //! A write reaches its shard through a queue. A read is looked up on the thread of its connection, so one hot key can
-//! be read by all cores. Requests that peers forward are spread likewise: writes go to the thread of their shard.
+//! be read by all cores. Reads that peers forward have connections of their own, which are spread likewise; forwarded
+//! writes go to the thread of their shard.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::num::NonZeroUsize;
@@ -21,10 +23,17 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use super::{Task, spawn};
+use super::{AbortOnDrop, Task, spawn};
 
 /// As much as Linux gives the main thread: a request must not depend on which thread serves it.
 const STACK_BYTES: usize = 8 << 20;
+
+thread_local!(static THREAD_NUMBER: Cell<usize> = const { Cell::new(0) });
+
+/// Returns the number of the caller's thread. The main thread is 0, and so is any that is not a pool's.
+pub(crate) fn current_thread() -> usize {
+    THREAD_NUMBER.get()
+}
 
 /// Where tasks run. Cheap to clone. The default is the caller's runtime alone, as simulations need.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +41,6 @@ pub struct RuntimeHandlePool {
     /// Empty if single-threaded.
     runtimes: Arc<[Handle]>,
     connections: Arc<AtomicUsize>,
-    tasks: Arc<AtomicUsize>,
 }
 
 /// On drop, stops all threads but the main one, and their tasks with them.
@@ -64,12 +72,19 @@ impl RuntimeHandlePool {
             others.stops.push(stop);
             let thread = std::thread::Builder::new().name(format!("node-{number}"));
             others.threads.push(thread.stack_size(STACK_BYTES).spawn(move || {
+                THREAD_NUMBER.set(number);
                 // Closed, never sent.
                 drop(runtime.block_on(stopped));
                 runtime.shutdown_timeout(grace);
             })?);
         }
         Ok((Self { runtimes: runtimes.into(), ..Self::default() }, others))
+    }
+
+    /// Returns a pool whose threads are all the caller's.
+    #[cfg(test)]
+    pub(crate) fn simulated(count: usize) -> Self {
+        Self { runtimes: vec![Handle::current(); count].into(), ..Self::default() }
     }
 
     /// Spawns a task on thread `number`, modulo the thread count; the main thread is 0.
@@ -86,13 +101,23 @@ impl RuntimeHandlePool {
         self.runtimes.len().max(1)
     }
 
-    pub(crate) fn is_main(&self, number: usize) -> bool {
-        number.is_multiple_of(self.count())
+    pub(crate) fn is_current(&self, number: usize) -> bool {
+        number % self.count() == current_thread()
     }
 
-    /// Returns the number of each thread in turn, for short tasks.
-    pub(crate) fn next_in_turn(&self) -> usize {
-        self.tasks.fetch_add(1, Ordering::Relaxed)
+    /// Runs `future` on the thread of this `number`, for as long as it is awaited.
+    pub(crate) async fn run_on<T: Send + 'static>(
+        &self,
+        number: usize,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let mut task = AbortOnDrop(self.spawn_on(number, future));
+        match (&mut task.0).await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(output) => output,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // Its thread has stopped with the node.
+            Err(Err(_cancelled)) => std::future::pending().await,
+        }
     }
 
     /// Awaits `future` here, while the tasks that it spawns go to the thread of this `number`.

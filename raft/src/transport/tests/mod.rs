@@ -17,6 +17,7 @@ use crate::sys::runtime::with_seed;
 
 mod bytes;
 mod faults;
+mod reads;
 mod requests;
 mod tokens;
 
@@ -27,6 +28,8 @@ struct TestTransportSpec {
     cluster: u128,
     node: u32,
     token: ClusterToken,
+    threads: RuntimeHandlePool,
+    release: &'static str,
     /// Each with its nonce.
     boots: Vec<u64>,
     /// Its advertised address, if different.
@@ -42,6 +45,8 @@ impl TestTransportSpec {
             cluster: 9,
             node,
             token: ClusterToken::default(),
+            threads: RuntimeHandlePool::default(),
+            release: "0.1.0",
             boots: vec![70],
             announces: None,
             refuse: None,
@@ -64,7 +69,7 @@ impl TestTransportSpec {
             peer: self.announces.clone().unwrap_or_else(|| node_address(self.node)),
             http: format!("http://h{}:1", self.node),
             zone: "z".to_owned(),
-            build: "0.1.0".to_owned(),
+            build: self.release.to_owned(),
         }
     }
 }
@@ -85,7 +90,7 @@ impl EchoTransportNode {
         let (asked, exchanges) = (Arc::default(), Arc::default());
         let callbacks = echo_callbacks(&spec, &asked, &exchanges);
         let token = spec.token.clone();
-        let transport = PeerTransport::start(net, listen, token, callbacks).await.unwrap();
+        let transport = PeerTransport::start(net, spec.threads, listen, token, callbacks).await.unwrap();
         Self { transport, asked, exchanges }
     }
 
@@ -140,6 +145,7 @@ fn echo_callbacks(
                         asked.lock().unwrap().push("built".into());
                         return Ok(vec![0; 1 << 20].into());
                     }
+                    b"thread" => return Ok(runtime::current_thread().to_string().into()),
                     b"huge" => return Ok(vec![7; 9 << 20].into()),
                     b"no" => return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "not now")),
                     _ => {}
