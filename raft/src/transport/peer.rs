@@ -116,7 +116,7 @@ impl PeerHandle {
         let node = self.state.node;
         let connected = connect::connect_to_peer(&self.inner, &self.state, ConnectionPurpose::Snapshot).await;
         let connection = connected.map_err(|PeerConnectError { cause, .. }| {
-            tracing::info!(%node, %cause, "no connection for a snapshot");
+            tracing::debug!(%node, %cause, "no connection for a snapshot");
             RequestNotSent::NotConnected { node }
         })?;
         let address = connection.address.clone();
