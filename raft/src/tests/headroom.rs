@@ -94,6 +94,29 @@ fn writes_slow_down_before_the_log_is_full() {
 }
 
 #[test]
+fn pauses_for_a_nearly_full_log_hold_a_queued_write_for_two_seconds_at_most() {
+    with_hosts(0, |_, fabric| async move {
+        let options = SimHostOptions { has_large_segments: true, ..SimHostOptions::default() };
+        let hosts = [start_fresh_host(&fabric, 0, options).await];
+        bootstrap_one_shard(&hosts).await;
+        let node = &hosts[0].node;
+        let _no_snapshots = node.inner.replicas.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
+        let key = Key::try_from(Bytes::from("key")).unwrap();
+        let value = Value::try_from(Bytes::from(vec![7; 1 << 20])).unwrap();
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
+        let time_of_writes = async |clients| {
+            let began = Instant::now();
+            let writes = (0..clients).map(|_| node.write(put.clone(), began + limits::REDIS_TIMEOUT_DEFAULT));
+            futures_util::future::try_join_all(writes).await.expect("they are slowed, not refused");
+            began.elapsed().as_millis()
+        };
+        while time_of_writes(1).await < 200 {}
+        let took_ms = time_of_writes(16).await;
+        assert!((2_000..2_500).contains(&took_ms), "{took_ms} ms");
+    });
+}
+
+#[test]
 fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_limited_hosts(&fabric).await;

@@ -213,6 +213,8 @@ struct SimHostOptions {
     memory_bytes_max: Option<u64>,
     /// What the log may keep in memory, if not what it may by default.
     log_memory_bytes_max: Option<u64>,
+    /// Whether its log has few segments that hold the largest entries, rather than many small ones.
+    has_large_segments: bool,
     /// The hosts that it asks for its peers.
     seeds: &'static [usize],
     /// Where it is, if elsewhere than others would think.
@@ -226,8 +228,11 @@ struct SimHostOptions {
 impl SimHostOptions {
     fn to_settings(self) -> NodeTuning {
         let default = NodeTuning::default();
+        let (segment_bytes, segments_max) =
+            if self.has_large_segments { (8 << 20, 8) } else { (1 << 20, default.segments_max) };
         NodeTuning {
-            segment_bytes: 1 << 20,
+            segment_bytes,
+            segments_max,
             memory_bytes_max: self.memory_bytes_max,
             log_memory_bytes_max: self.log_memory_bytes_max.unwrap_or(default.log_memory_bytes_max),
             ..default

@@ -43,7 +43,7 @@ use super::index::WalIndex;
 /// Syncs whose durations are kept for diagnostics: the histogram never forgets, so it hides a recent change.
 const RECENT_SYNCS_MAX: usize = 512;
 const FILL_TIME: Duration = Duration::from_secs(8);
-/// So that writes that queue behind a few entries do not time out.
+/// So that writes speed up soon after a snapshot has freed room.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Why the log takes no more entries. None was appended: not applied.

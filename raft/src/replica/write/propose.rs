@@ -64,6 +64,9 @@ const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 
 /// How often a leader with locked slots checks that it still leads.
 const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long pauses for a nearly full log may hold a queued write: half the shortest default deadline. Pauses for memory
+/// have no such bound, because nothing else enforces that limit.
+const LOG_PAUSES_TIME_MAX: Duration = Duration::from_secs(2);
 /// Holds that may wait: the coordinator's, a trial's, and a few whose senders have given up.
 const HOLDS_QUEUED_MAX: usize = 8;
 
@@ -481,11 +484,18 @@ impl ProposeLoop {
         }
         // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
         drop(finished.await);
-        let pause = pause.max(rooms.first().and_then(WalReservation::write_pause));
+        let pause = pause.max(rooms.first().and_then(|room| self.log_pause(room)));
         drop(rooms);
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Returns how long to pause for a nearly full log. Large writes take an entry each, so the pauses ahead of one add up.
+    fn log_pause(&self, room: &WalReservation) -> Option<Duration> {
+        let pause = room.write_pause()?;
+        let waited = self.left_over.as_ref().map_or(Duration::ZERO, |next| next.waiting.since.elapsed());
+        Some(pause.min(LOG_PAUSES_TIME_MAX.checked_sub(waited)?))
     }
 
     /// For a mutant: replies with the likely result before the entry is proposed. Returns dummy clients for the real
