@@ -65,6 +65,16 @@ fn bench_compare_succeeds_over_tls() {
 }
 
 #[test]
+fn bench_compare_refuses_a_mistyped_setting() {
+    let dir = env!("CARGO_TARGET_TMPDIR");
+    let ended =
+        bench_command(&format!("compare --with steadfast:nodes=1,thread=1 --only redis-get --dir {dir}")).output();
+    let ended = ended.expect("the program starts");
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(!ended.status.success() && said.contains("did you mean `threads`?"), "{said}");
+}
+
+#[test]
 fn killed_bench_compare_leaves_no_processes_or_files() {
     let _turn = acquire_shared_permit();
     // On a real disk, which the temporary directory may not be.

@@ -36,7 +36,7 @@ Examples:
 Servers run on free loopback ports in a temporary directory, and stop afterwards. A three-node
 steadfast cluster always runs first. Name it to change its settings: shards, nodes (1, or 3 to 9),
 binary, tls (true), eviction (a policy), or any settings file key of `steadfast start`, such as
-steadfast:heartbeat_ms=200.
+steadfast:shards=3,threads=2.
 
   etcd       three members, over gRPC
   valkey     for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
@@ -152,6 +152,9 @@ impl BenchCompareFlags {
     /// Runs the comparison, reporting progress through the callback.
     pub(crate) fn run(self, stop: &AtomicBool, mut say: impl FnMut(&str)) -> Result<ComparisonReport, BenchError> {
         let (specs, cases) = self.select_servers_and_cases()?;
+        for idle in self.with.iter().filter(|named| !specs.iter().any(|spec| spec.name.starts_with(&named.name))) {
+            say(&format!("skipping {}: none of these loads applies to it", idle.name));
+        }
         let site = BenchScratchSpace::new(&self.dir, stop)?;
         let disk = site.measure_disk_sync()?;
         let (rows, fleets) = (Vec::new(), Vec::new());

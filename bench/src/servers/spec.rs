@@ -30,8 +30,8 @@ pub(crate) struct BenchServerSpec {
     /// Whether nodes open a memcached port, which older releases lack.
     pub(crate) has_memcached_port: bool,
     pub(crate) eviction: Option<String>,
-    /// Further settings, as environment variables.
-    pub(crate) settings: Vec<(String, String)>,
+    /// Further settings, as lines of a settings file: a node refuses an unknown key there, but not an unknown variable.
+    pub(crate) settings: Vec<String>,
 }
 
 impl FromStr for BenchServerSpec {
@@ -70,10 +70,7 @@ impl FromStr for BenchServerSpec {
                 "tls" => spec.tls = value.parse().or(Err("tls must be true or false"))?,
                 "eviction" => spec.eviction = Some(value.to_owned()),
                 "nodes" => spec.nodes = value.parse().map_err(no_number)?,
-                _ => {
-                    let variable = format!("STEADFAST_{}", key.to_ascii_uppercase());
-                    spec.settings.push((variable, value.to_owned()));
-                }
+                _ => spec.settings.push(settings_line(key, value)),
             }
         }
         if spec.shards == 0 || !matches!(spec.nodes, 1 | 3..=9) {
@@ -81,6 +78,13 @@ impl FromStr for BenchServerSpec {
         }
         Ok(spec)
     }
+}
+
+fn settings_line(key: &str, value: &str) -> String {
+    let is_literal = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
+    // A JSON string is a TOML string.
+    let value = if is_literal { value.to_owned() } else { serde_json::Value::from(value).to_string() };
+    format!("{} = {value}\n", key.to_ascii_lowercase())
 }
 
 impl BenchServerSpec {
@@ -101,9 +105,9 @@ mod tests {
 
     #[test]
     fn bench_server_specs_parse_with_their_settings() {
-        let spec: BenchServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
+        let spec: BenchServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB,threads=2".parse().expect("good");
         assert_eq!((spec.shards, spec.nodes), (48, 1));
-        assert_eq!(spec.settings, [("STEADFAST_SEGMENT_BYTES".to_owned(), "16MiB".to_owned())]);
+        assert_eq!(spec.settings, ["segment_bytes = \"16MiB\"\n", "threads = 2\n"]);
         let redis: BenchServerSpec = "redis:binary=/opt/redis".parse().expect("good");
         assert_eq!(redis.with_standalone_redis_variant().len(), 2);
         for bad in ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"] {

@@ -41,20 +41,18 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     let nth = |kind: usize| &addresses[kind * usize::from(spec.nodes)..][..spec.nodes.into()];
     let [http, peer, redis, cluster, memcached] = [0, 1, 2, 3, 4].map(nth);
     let certs = site.server_dir(&spec.name).display().to_string();
-    let (ca, mut settings) = (format!("{certs}/ca.pem"), spec.settings.clone());
+    let (ca, mut settings) = (format!("{certs}/ca.pem"), settings_variables(spec, Path::new(&certs))?);
     let mut connect = vec!["--endpoint".to_owned(), format!("http://{}", http[0])];
     if spec.tls {
         run_cli(&program, &[], &["certs", "127.0.0.1", "--dir", &certs])?;
-        settings.push(("STEADFAST_TLS_CA".to_owned(), ca.clone()));
-        settings.push(("STEADFAST_TLS_CERT".to_owned(), format!("{certs}/127.0.0.1.pem")));
+        settings.push(("STEADFAST_TLS_CA", ca.clone()));
+        settings.push(("STEADFAST_TLS_CERT", format!("{certs}/127.0.0.1.pem")));
         connect = vec![format!("--endpoint=https://{}", http[0]), format!("--ca={ca}")];
     }
     let tls = spec.tls.then(|| load_tls_config(Some(Path::new(&ca)), None)).transpose()?;
     let resolve = |addresses: &[SocketAddr]| -> Result<Vec<_>, _> {
         addresses.iter().map(|it| ServerEndpoint::parse(&it.to_string(), tls.as_ref())).collect()
     };
-    // The nodes share the cores with each other, and with the load.
-    let threads = (machine::available_cpus() / (usize::from(spec.nodes) + 1)).clamp(1, 16);
     let mut servers = Vec::new();
     for node in 0..usize::from(spec.nodes) {
         let name = format!("{} n{}", spec.name, node + 1);
@@ -65,7 +63,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
         command.env("STEADFAST_REDIS", redis[node].to_string());
         command.env("STEADFAST_REDIS_CLUSTER", cluster[node].to_string());
         command.envs(spec.has_memcached_port.then(|| ("STEADFAST_MEMCACHED", memcached[node].to_string())));
-        command.env("STEADFAST_THREADS", threads.to_string()).envs(settings.clone());
+        command.envs(settings.clone());
         servers.push(BenchServerProcess::start(name, command, &folder)?);
     }
     let endpoints = resolve(http)?;
@@ -90,6 +88,24 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
         listener(LoadProtocol::Memcached, None, resolve(memcached)?),
     ];
     Ok((servers, listeners))
+}
+
+/// Returns the environment that gives nodes their settings. Writes the file that it names into `dir`.
+fn settings_variables(spec: &BenchServerSpec, dir: &Path) -> Result<Vec<(&'static str, String)>, BenchError> {
+    let mut variables = Vec::new();
+    if !spec.settings.iter().any(|line| line.starts_with("threads =")) {
+        // The nodes share the cores with each other, and with the load.
+        let threads = (machine::available_cpus() / (usize::from(spec.nodes) + 1)).clamp(1, 16);
+        variables.push(("STEADFAST_THREADS", threads.to_string()));
+    }
+    if !spec.settings.is_empty() {
+        let file = dir.join("settings.toml");
+        std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&file, spec.settings.concat())).map_err(|error| {
+            BenchError::unexpected(format!("cannot write {}: {error}", file.display()), "choose another --dir")
+        })?;
+        variables.push(("STEADFAST_CONFIG", file.display().to_string()));
+    }
+    Ok(variables)
 }
 
 fn check_preferred_leaders_lead(node: &ServerEndpoint, shards: u32) -> Result<(), String> {
