@@ -54,8 +54,10 @@ fn bench_compare_succeeds_over_tls() {
     let _turn = acquire_shared_permit();
     let loads = "--only http-get-1,redis-zadd,redis-eval --rounds 1 --time 1s --keys 20";
     let dir = env!("CARGO_TARGET_TMPDIR");
-    let with = "--with steadfast:tls=true,nodes=1,shards=1";
-    let ended = bench_command(&format!("compare {with} {loads} -o json --dir {dir}")).output();
+    let with = "--with steadfast:tls=true,nodes=1,shards=1,threads=1";
+    let mut compare = bench_command(&format!("compare {with} {loads} -o json --dir {dir}"));
+    // A node would refuse this value, if it overrode the named one.
+    let ended = compare.env("STEADFAST_THREADS", "0").output();
     let ended = ended.expect("the program starts");
     assert!(ended.status.success(), "{ended:?}");
     let report: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("JSON");

@@ -63,6 +63,10 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
         command.env("STEADFAST_REDIS", redis[node].to_string());
         command.env("STEADFAST_REDIS_CLUSTER", cluster[node].to_string());
         command.envs(spec.has_memcached_port.then(|| ("STEADFAST_MEMCACHED", memcached[node].to_string())));
+        // An inherited variable would override the file.
+        for (key, _) in spec.settings.iter().filter_map(|line| line.split_once(" = ")) {
+            command.env_remove(format!("STEADFAST_{}", key.to_ascii_uppercase()));
+        }
         command.envs(settings.clone());
         servers.push(BenchServerProcess::start(name, command, &folder)?);
     }
