@@ -64,7 +64,7 @@ const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 
 /// How often a leader with locked slots checks that it still leads.
 const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long pauses for a nearly full log may hold a queued write: half the shortest default deadline. Pauses for memory
+/// How long pauses for a nearly full log may hold a queued write: half of a Redis write's deadline. Pauses for memory
 /// have no such bound, because nothing else enforces that limit.
 const LOG_PAUSES_TIME_MAX: Duration = Duration::from_secs(2);
 /// Holds that may wait: the coordinator's, a trial's, and a few whose senders have given up.
