@@ -78,7 +78,12 @@ impl SegmentFilePool {
     pub(super) fn non_live_file_bytes(&self) -> u64 {
         let lent = self.retired.iter().map(|live| live.file.bytes);
         let free = self.free.iter().map(|file| file.bytes);
-        lent.chain(free).sum::<u64>() + self.filling.as_ref().map_or(0, |file| file.filled)
+        lent.chain(free).sum::<u64>() + self.zero_filled_bytes()
+    }
+
+    /// Returns how much of the file that is being prepared is done.
+    pub(super) fn zero_filled_bytes(&self) -> u64 {
+        self.filling.as_ref().map_or(0, |file| file.filled)
     }
 
     /// Returns how many more files fit on the disk, by a recent measurement.
@@ -90,8 +95,7 @@ impl SegmentFilePool {
         if self.create_failed_at.is_some_and(|at| at.elapsed() < limits::SEGMENT_RETRY_INTERVAL) {
             return Ok(0);
         }
-        let filled = self.filling.as_ref().map_or(0, |filling| filling.filled);
-        Ok(self.space.free_bytes.saturating_add(filled) / self.segment_bytes)
+        Ok(self.space.free_bytes.saturating_add(self.zero_filled_bytes()) / self.segment_bytes)
     }
 
     pub(super) fn invalidate_cached_free_space(&mut self) {

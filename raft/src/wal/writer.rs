@@ -325,11 +325,12 @@ impl WalWriter {
     }
 
     /// Prepares the next segment twice as fast as this one is written, so that it is ready in time and the reserve is
-    /// really allocated.
+    /// really allocated. No faster: batches wait for each part, and would queue up behind one after another.
     fn preallocate_ahead(&mut self) -> io::Result<()> {
         let parts = 1 + 2 * self.written_bytes / limits::SEGMENT_FILL_BYTES;
         for _ in 0..parts {
-            if !self.tail.segments.preallocate_step()? {
+            let is_ahead = 2 * self.tail.offset <= self.tail.segments.zero_filled_bytes();
+            if is_ahead || !self.tail.segments.preallocate_step()? {
                 break;
             }
         }

@@ -30,6 +30,33 @@ fn wal_segment_files_are_reused() {
 }
 
 #[test]
+fn a_busy_log_fills_its_next_segment_twice_as_fast_as_it_writes() {
+    run_with_paused_time(31, async {
+        let part_bytes = limits::SEGMENT_FILL_BYTES as u64;
+        let config = WalConfig { segment_bytes: 8 * part_bytes, memory_bytes_max: 64 << 20, ..SMALL };
+        let node = start_wal(&SimDisk::new(31), 1, config).expect("it opens");
+        let (log, (_, done)) = (node.group_log(1), counting_callback());
+        let mut first_segment_bytes = 0;
+        for index in 0.. {
+            // Without a pause: an idle log finishes the segment at once.
+            log.append(vec![sized_entry(1, index, 20_000)], done()).await.expect("it runs");
+            tokio::task::yield_now().await;
+            tokio::time::advance(Duration::from_micros(500)).await;
+            let stats = node.wal.stats();
+            if stats.segments < 2 {
+                first_segment_bytes = stats.bytes;
+                continue;
+            }
+            let (written, filled) = (stats.bytes - first_segment_bytes, stats.disk_bytes - 2 * config.segment_bytes);
+            assert!(filled.abs_diff(2 * written) <= 2 * part_bytes, "{filled} bytes filled, {written} written");
+            if filled == config.segment_bytes {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
 fn idle_raft_group_does_not_pin_wal_segments() {
     run_with_paused_time(22, async {
         let disk = SimDisk::new(22);
