@@ -17,8 +17,9 @@ half=$(measure --time $((time_s * 250))ms | python3 -c 'import json, sys; print(
 latency() {
     measure --rate "$half" --time "${time_s}s" | python3 -c '
 import json, sys
-ms = {it["quantile"]: it["us"] / 1_000 for it in json.load(sys.stdin)["all"]["quantiles"]}
-print(f"{sys.argv[1]}: p50 {ms[0.5]:.1f} ms, p99 {ms[0.99]:.1f} ms")' "$half writes/s $1"
+report = json.load(sys.stdin)
+ms = {it["quantile"]: it["us"] / 1_000 for it in report["all"]["quantiles"]}
+print(f"{sys.argv[1]}: p50 {ms[0.5]:.1f} ms, p99 {ms[0.99]:.1f} ms", *report["failures"])' "$half writes/s $1"
 }
 latency "before"
 until [[ -e $work/measured ]]; do

@@ -65,7 +65,8 @@ impl LoadPacingSchedule {
 
     /// Counts the measured requests that were due before `now` and not taken.
     pub(crate) fn overdue_count(&self, now: Nanos) -> u64 {
-        let Some(interval) = self.interval else { return 0 };
+        // The division below may round up to a request that is due at the very end, and so is never sent.
+        let Some(interval) = self.interval.filter(|_| !self.is_finished(now)) else { return 0 };
         let due_before = |time: Nanos| units::round_to_u64((time.saturating_sub(self.start) as f64 / interval).ceil());
         let due = due_before(now.min(self.end));
         due.saturating_sub(self.taken.max(due_before(self.measure_from))).min(self.remaining)
@@ -168,5 +169,14 @@ mod tests {
         // Four seconds of requests, one of them warm-up; 2,500 were taken.
         assert_eq!(pace.overdue_count(9 * SECOND), 1_500);
         assert_eq!(LoadPacingSchedule { interval: None, ..pace }.overdue_count(4 * SECOND), 0);
+    }
+
+    #[test]
+    fn nothing_is_overdue_once_all_were_sent_at_any_rate() {
+        for rate in 1..1_000 {
+            let mut pace = test_schedule(Some(rate.into()));
+            while pace.take_due(9 * SECOND).is_some() {}
+            assert_eq!(pace.overdue_count(9 * SECOND), 0, "at {rate} a second");
+        }
     }
 }
