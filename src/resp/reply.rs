@@ -329,9 +329,11 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
         RequestRefusal::NoCluster | RequestRefusal::NoLeader { .. } | RequestRefusal::Halted { .. } => {
             FailureKind::ClusterDown
         }
-        RequestRefusal::DiskFull { .. } | RequestRefusal::MemoryFull { .. } | RequestRefusal::KeyFull { .. } => {
-            FailureKind::OutOfMemory
+        RequestRefusal::MemoryFull { .. } => {
+            let remedy = "delete keys, raise memory_max, or evict: CONFIG SET maxmemory-policy allkeys-lru";
+            return Failure::new(FailureKind::OutOfMemory, format!("{refusal}; {remedy}"));
         }
+        RequestRefusal::DiskFull { .. } | RequestRefusal::KeyFull { .. } => FailureKind::OutOfMemory,
         RequestRefusal::OldRelease
         | RequestRefusal::TooStale { .. }
         | RequestRefusal::Behind { .. }
@@ -357,6 +359,8 @@ fn session_error_reply(error: SessionError) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_codec::types::NodeId;
+
     use super::*;
 
     /// Returns what a client gets.
@@ -398,6 +402,16 @@ mod tests {
         assert_encodes_to(set, "*1\\r\\n$1\\r\\na\\r\\n", "~1\\r\\n$1\\r\\na\\r\\n").await;
         let failed = RedisReply::Failed("a\r\n+OK".into());
         assert_encodes_to(failed, "-ERR a  +OK\\r\\n", "-ERR a  +OK\\r\\n").await;
+    }
+
+    #[test]
+    fn full_node_names_what_to_do() {
+        let full = RequestRefusal::MemoryFull { node: NodeId(1), bound_bytes: 4096 };
+        assert_eq!(
+            request_error_reply(&RequestError::NotApplied(full)).to_string(),
+            "OOM command not allowed: the keys and values on n1 are at their limit of 4096 bytes; delete keys, raise \
+             memory_max, or evict: CONFIG SET maxmemory-policy allkeys-lru"
+        );
     }
 
     #[tokio::test]

@@ -87,7 +87,7 @@ pub enum RequestRefusal {
         /// How many it should have.
         wanted: Revision,
     },
-    #[error("{bound}; it was not queued")]
+    #[error("{bound}; it was not applied")]
     Overloaded { bound: InflightLimitKind },
     /// The log is at its bound until a snapshot frees part of it.
     #[error("the log of {node} is full until a snapshot completes")]
