@@ -330,7 +330,7 @@ pub(super) fn request_error_reply(error: &RequestError) -> Failure {
             FailureKind::ClusterDown
         }
         RequestRefusal::MemoryFull { .. } => {
-            let remedy = "delete keys, raise memory_max, or evict: CONFIG SET maxmemory-policy allkeys-lru";
+            let remedy = "delete keys, restart with more memory_max, or evict: CONFIG SET maxmemory-policy s3-fifo";
             return Failure::new(FailureKind::OutOfMemory, format!("{refusal}; {remedy}"));
         }
         RequestRefusal::DiskFull { .. } | RequestRefusal::KeyFull { .. } => FailureKind::OutOfMemory,
@@ -409,8 +409,8 @@ mod tests {
         let full = RequestRefusal::MemoryFull { node: NodeId(1), bound_bytes: 4096 };
         assert_eq!(
             request_error_reply(&RequestError::NotApplied(full)).to_string(),
-            "OOM command not allowed: the keys and values on n1 are at their limit of 4096 bytes; delete keys, raise \
-             memory_max, or evict: CONFIG SET maxmemory-policy allkeys-lru"
+            "OOM command not allowed: the keys and values on n1 are at their limit of 4096 bytes; delete keys, restart \
+             with more memory_max, or evict: CONFIG SET maxmemory-policy s3-fifo"
         );
     }
 
