@@ -325,7 +325,7 @@ impl WalWriter {
     }
 
     /// Prepares the next segment twice as fast as this one is written, so that it is ready in time and the reserve is
-    /// really allocated. No faster: batches wait for each part, and would queue up behind one after another.
+    /// really allocated. No faster, because batches wait while a part is filled.
     fn preallocate_ahead(&mut self) -> io::Result<()> {
         let parts = 1 + 2 * self.written_bytes / limits::SEGMENT_FILL_BYTES;
         for _ in 0..parts {
