@@ -9,7 +9,7 @@ use steadfast_codec::types::{GroupId, LogPosition, ShardId};
 use steadfast_raft::snapshot::{SledSnapshotStore, SnapshotChunkHasher, SnapshotStore, verify_snapshot};
 
 /// What a snapshot of 192 MiB may add to the process.
-const MEMORY_BYTES_MAX: u64 = 112 << 20;
+const MEMORY_BYTES_MAX: u64 = 72 << 20;
 const CHUNKS: usize = (192 << 20) / CHUNK_BYTES;
 
 fn peak_memory_bytes() -> u64 {

@@ -445,7 +445,7 @@ pub const SNAPSHOT_PACE_PAUSE: Duration = Duration::from_millis(5);
 /// Bytes of sled's own cache, for each snapshot that is being written or read. What bounds its
 /// memory is the size of a row.
 pub const SLED_CACHE_BYTES: u64 = 16 << 20;
-/// Bytes of a chunk that sled stores under one key. It keeps some 4,096 of them in memory.
+/// Bytes of a chunk that sled stores under one key. It keeps up to 4,096 of them in memory.
 pub const SLED_ROW_BYTES: usize = 4 << 10;
 /// Bytes that are copied at once when a snapshot is opened or sealed. The disk has each piece before
 /// the next one is copied, so the log's syncs wait for one at most.

@@ -10,6 +10,10 @@ use steadfast_codec::limits::SLED_CACHE_BYTES;
 
 use crate::snapshot::SnapshotReadFailure;
 
+/// Each of the 256 shards of sled's cache evicts only after 64 lookups. At one lookup per row and eight rows per page, a
+/// reader would hold 64 MiB more than the cache's size; at eight, each page evicts the one before it.
+const LOOKUPS_PER_ROW: usize = 8;
+
 /// A sled database, with sled's panics turned into errors.
 pub(super) struct SledDatabase {
     path: PathBuf,
@@ -40,7 +44,12 @@ impl SledDatabase {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, SnapshotReadFailure> {
-        let value = catch_sled_panic(|| self.db().get(key))?;
+        let value = catch_sled_panic(|| {
+            for _ in 1..LOOKUPS_PER_ROW {
+                self.db().contains_key(key)?;
+            }
+            self.db().get(key)
+        })?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 

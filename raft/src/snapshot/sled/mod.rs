@@ -32,9 +32,9 @@
 //!    damage: it is reported as [`SnapshotError::Io`], and nothing is removed for it.
 //! 4. Its threads may write on after its last handle is dropped. So we wait until its lock on the
 //!    database is free before we seal.
-//! 5. Its cache size does not bound its memory. It keeps at least 256 pages of up to 16 values each, and evicts none
-//!    before a few thousand accesses: with one chunk per value it held whole snapshots. So chunks are split into rows,
-//!    which keeps those pages small.
+//! 5. Its cache size does not bound its memory. It keeps at least 256 pages of up to 16 values each, and evicts only
+//!    after 16,384 lookups: with one chunk per value it would hold whole snapshots. So chunks are split into rows,
+//!    which keeps those pages small, and a reader looks each row up several times.
 //!
 //! Reading thus takes as much disk again as the snapshot has, and fails with
 //! [`io::ErrorKind::StorageFull`] where that is not free.
