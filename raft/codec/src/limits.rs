@@ -347,6 +347,8 @@ pub const LEADER_STABLE_MIN: Duration = Duration::from_secs(5);
 pub const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most entries that a transfer's target may lag: it must catch up first, and writes are blocked until then.
 pub const TRANSFER_LAG_ENTRIES_MAX: u64 = 64;
+/// Most bytes that those entries may hold: a few of the largest.
+pub const TRANSFER_LAG_BYTES_MAX: u64 = 4 * ENTRY_BYTES_MAX as u64;
 /// Most transfers of one shard within [`TRANSFERS_WINDOW`], excluding those requested by an operator.
 pub const TRANSFERS_MAX: usize = 2;
 /// The time in which they are counted.

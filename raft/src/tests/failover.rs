@@ -147,3 +147,25 @@ fn late_write_is_refused_after_its_sender_gave_it_up_and_in_another_term() {
         assert_eq!(send(6, sent_after.term).await, Ok(()));
     });
 }
+
+#[test]
+fn follower_that_lacks_few_entries_but_many_bytes_is_not_asked_to_lead() {
+    with_hosts(0, |_, fabric| async move {
+        let options = SimHostOptions { has_large_segments: true, ..SimHostOptions::default() };
+        let hosts = join_all((0..3).map(|host| start_fresh_host(&fabric, host, options))).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(PATIENCE).await;
+        let (node, target) = (&hosts[leader].node, hosts[follower].node.inner.ctx.node_id());
+        fabric.set_link_bandwidth(&format!("m{leader}"), &format!("m{follower}"), Some(2 << 20));
+        let key = Key::try_from(Bytes::from("key")).unwrap();
+        let value = Value::try_from(Bytes::from(vec![7; 1 << 20])).unwrap();
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
+        for _ in 0..12 {
+            node.write(put.clone(), Instant::now() + PATIENCE).await.expect("two are a majority");
+        }
+        let refused = node.transfer_leader(SHARD, target, Instant::now() + PATIENCE).await.unwrap_err().to_string();
+        assert!(refused.contains("12 entries behind; the limit is 64 entries or 8 MiB"), "{refused}");
+        sleep(PATIENCE).await;
+        assert_eq!(node.transfer_leader(SHARD, target, Instant::now() + PATIENCE).await, Ok(()));
+    });
+}

@@ -180,6 +180,12 @@ impl GroupLog {
         self.lock_cache().summary.group_state()
     }
 
+    /// Returns the payload bytes of the last `entries`. It knows as many as a transfer's target may lag, and none from
+    /// before a restart or a truncation.
+    pub(crate) fn tail_bytes(&self, entries: u64) -> u64 {
+        self.lock_cache().tail_bytes(entries)
+    }
+
     /// Returns whether the node's log is low on space, so that purges must not be delayed.
     pub(crate) fn is_low_on_space(&self) -> bool {
         self.shared.gauges.is_low_on_space.load(Ordering::Relaxed)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use steadfast_codec::limits::TRANSFER_LAG_ENTRIES_MAX;
 use steadfast_codec::types::GroupId;
 
 use super::LogEntry;
@@ -26,6 +27,8 @@ pub(super) struct GroupLogCache {
     pub(super) summary: GroupLogSummary,
     /// The cached tail of the log, oldest first: all entries not yet written, and some before them.
     parts: VecDeque<CachedAppend>,
+    /// The payload bytes of each of the last entries, oldest first, cached or not.
+    last_entry_bytes: VecDeque<u64>,
     /// How many changes were queued.
     changes: u64,
     /// How many of them truncated the log.
@@ -83,12 +86,14 @@ impl GroupLogCache {
         assert!(fits.is_ok(), "{id}: {record:?} does not follow {state:?}");
         self.changes += 1;
         if let WalRecord::Append(_, entries) = record {
+            entries.iter().for_each(|entry| self.record_entry_bytes(entry));
             let (entries, _memory) = (Arc::clone(entries), gauges.track_memory(record.encoded_bytes_max()));
             self.parts.push_back(CachedAppend { change: self.changes, entries, _memory });
             return self.changes;
         }
         if let WalRecord::Truncate(..) | WalRecord::Reset(..) | WalRecord::Drop(_) = record {
             self.truncations += 1;
+            self.last_entry_bytes.clear();
         }
         if let WalRecord::Reset(..) | WalRecord::Drop(_) = record {
             self.parts.clear();
@@ -100,6 +105,17 @@ impl GroupLogCache {
             self.parts.pop_front();
         }
         self.changes
+    }
+
+    fn record_entry_bytes(&mut self, entry: &LogEntry) {
+        if self.last_entry_bytes.len() as u64 == TRANSFER_LAG_ENTRIES_MAX {
+            self.last_entry_bytes.pop_front();
+        }
+        self.last_entry_bytes.push_back(entry.payload.bytes().len() as u64);
+    }
+
+    pub(super) fn tail_bytes(&self, entries: u64) -> u64 {
+        (0..entries).zip(self.last_entry_bytes.iter().rev()).map(|(_, bytes)| bytes).sum()
     }
 
     fn truncate_from(&mut self, next: u64) {

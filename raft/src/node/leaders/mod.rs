@@ -279,7 +279,7 @@ fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<LeaderTenur
     Some(LeaderTenureAndFollowers {
         leading_for,
         joint: 1 < shard.voter_sets().len(),
-        followers: able.map(|it| (it.replica.node(), it.is_caught_up())).collect(),
+        followers: able.map(|it| (it.replica.node(), shard.can_take_over_quickly(it))).collect(),
     })
 }
 

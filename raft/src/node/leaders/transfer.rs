@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::LeaderBalancer;
 use crate::node::{elapsed_ms, format_node_ids};
-use crate::replica::election::leadership::LocalLeaderTransferError;
+use crate::replica::election::leadership::{LocalLeaderTransferError, describe_lag};
 use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
@@ -65,7 +65,7 @@ pub enum LeaderTransferRefusal {
     /// The node has not responded to the leader recently.
     #[error("the leader has not heard from the node recently")]
     Unreachable,
-    #[error("the node is {entries} entries behind; the limit is {}", limits::TRANSFER_LAG_ENTRIES_MAX)]
+    #[error("the node is {}", describe_lag(*.entries))]
     Lagging { entries: u64 },
     #[error("the node is about to stop")]
     Draining,

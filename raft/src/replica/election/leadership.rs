@@ -190,7 +190,7 @@ pub(crate) enum LocalLeaderTransferError {
     #[error("{node} has not answered lately")]
     Unreachable { node: NodeId },
     /// The replica lags too far behind. Nothing was done.
-    #[error("{node} lacks {entries} entries; at most {} may be missing", limits::TRANSFER_LAG_ENTRIES_MAX)]
+    #[error("{node} is {}", describe_lag(*.entries))]
     Lagging { node: NodeId, entries: u64 },
     #[error("{node} was asked to lead and does not; {}", describe_leader(*.leader))]
     TimedOut {
@@ -204,6 +204,11 @@ pub(crate) enum LocalLeaderTransferError {
 
 fn format_node_list(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+pub(crate) fn describe_lag(entries: u64) -> String {
+    let (entries_max, mib_max) = (limits::TRANSFER_LAG_ENTRIES_MAX, limits::TRANSFER_LAG_BYTES_MAX >> 20);
+    format!("{entries} entries behind; the limit is {entries_max} entries or {mib_max} MiB")
 }
 
 fn describe_leader(leader: Option<NodeId>) -> String {
@@ -220,7 +225,7 @@ impl Shard {
         deadline: Instant,
     ) -> Result<(), LocalLeaderTransferError> {
         let follower = self.validate_transfer_target(node)?;
-        if let Some(FollowerProgress { lag_entries, .. }) = follower.filter(|it| !it.is_caught_up()) {
+        if let Some(FollowerProgress { lag_entries, .. }) = follower.filter(|it| !self.can_take_over_quickly(it)) {
             return Err(LocalLeaderTransferError::Lagging { node, entries: lag_entries });
         }
         self.hand_over_leadership(node, deadline).await
@@ -270,6 +275,11 @@ impl Shard {
 
     pub(crate) fn is_follower_responsive(&self, follower: &FollowerProgress) -> bool {
         follower.last_ack_age.is_some_and(|age| age <= self.inner.timers.election_max)
+    }
+
+    /// Whether the follower could fetch what it lacks within a transfer. A few entries may hold many large values.
+    pub(crate) fn can_take_over_quickly(&self, follower: &FollowerProgress) -> bool {
+        follower.is_caught_up() && self.inner.log.tail_bytes(follower.lag_entries) <= limits::TRANSFER_LAG_BYTES_MAX
     }
 
     /// Returns the replica of `node`, if it could be asked to lead, or `None` if it leads.
