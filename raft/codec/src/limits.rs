@@ -349,7 +349,7 @@ pub const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 pub const TRANSFER_LAG_ENTRIES_MAX: u64 = 64;
 /// Most bytes that those entries may hold: a few of the largest.
 pub const TRANSFER_LAG_BYTES_MAX: u64 = 4 * ENTRY_BYTES_MAX as u64;
-/// Most transfers of one shard within [`TRANSFERS_WINDOW`], excluding those requested by an operator.
+/// After this many transfers of a shard within [`TRANSFERS_WINDOW`], the balancer waits. An operator never does.
 pub const TRANSFERS_MAX: usize = 2;
 /// The time in which they are counted.
 pub const TRANSFERS_WINDOW: Duration = Duration::from_secs(60);

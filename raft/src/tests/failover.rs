@@ -164,7 +164,7 @@ fn follower_that_lacks_few_entries_but_many_bytes_is_not_asked_to_lead() {
             node.write(put.clone(), Instant::now() + PATIENCE).await.expect("two are a majority");
         }
         let refused = node.transfer_leader(SHARD, target, Instant::now() + PATIENCE).await.unwrap_err().to_string();
-        assert!(refused.contains("12 entries behind; the limit is 64 entries or 8 MiB"), "{refused}");
+        assert!(refused.contains("12 entries behind, which hold more than the limit of 8 MiB"), "{refused}");
         sleep(PATIENCE).await;
         assert_eq!(node.transfer_leader(SHARD, target, Instant::now() + PATIENCE).await, Ok(()));
     });

@@ -208,7 +208,11 @@ fn format_node_list(nodes: &[NodeId]) -> String {
 
 pub(crate) fn describe_lag(entries: u64) -> String {
     let (entries_max, mib_max) = (limits::TRANSFER_LAG_ENTRIES_MAX, limits::TRANSFER_LAG_BYTES_MAX >> 20);
-    format!("{entries} entries behind; the limit is {entries_max} entries or {mib_max} MiB")
+    if entries_max < entries {
+        format!("{entries} entries behind; the limit is {entries_max}")
+    } else {
+        format!("{entries} entries behind, which hold more than the limit of {mib_max} MiB")
+    }
 }
 
 fn describe_leader(leader: Option<NodeId>) -> String {
