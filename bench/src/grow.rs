@@ -39,7 +39,7 @@ pub(crate) struct BenchGrowFlags {
     #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = crate::keys::parse_key_count)]
     keys: u64,
 
-    /// Keys added per step
+    /// Keys added per step, after the first 100,000
     #[arg(long, value_name = "COUNT", default_value = "1,000,000", value_parser = crate::keys::parse_key_count)]
     step: u64,
 
