@@ -1,9 +1,12 @@
 //! The interactive loop of a running dev cluster: key presses, the console's buttons, signals and node exits.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::select_all;
 use steadfast_cli::api::dev::{DevNodeState, DevNodeView, DevNodesView};
+use steadfast_cli::command::cluster::survey::survey_until_settled;
 use steadfast_cli::launch::ServerProcess;
 use steadfast_cli::output::style::{OutputFormat, TerminalStyle};
 use steadfast_cli::output::{CliCommandResult, ClusterReport, ClusterWaitGoal};
@@ -281,7 +284,7 @@ fn start_down_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<DevCl
 
 /// Prints the cluster's status and each node that is down or paused.
 async fn print_status(nodes: &DevCluster, no_color: bool) {
-    let report = nodes.collect_report().await;
+    let Ok(report) = survey_until_settled(|| nodes.collect_report().map(Ok::<_, Infallible>)).await;
     let mut text = Vec::new();
     let output = CliCommandResult::Status(report);
     // Writing to a vector does not fail.

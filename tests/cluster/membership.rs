@@ -41,6 +41,15 @@ fn run_cli_ok(cluster: &ProcessCluster, words: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
+/// Returns the output of `cluster status`. On a busy machine an election can come at any time, and take long.
+fn status_once_healthy(cluster: &ProcessCluster) -> String {
+    eventually("the cluster is healthy", || {
+        let output = run_cli(cluster, "cluster status");
+        println!("cluster status: {output:?}");
+        output.status.success().then(|| String::from_utf8(output.stdout).expect("text"))
+    })
+}
+
 #[track_caller]
 fn assert_cli_fails(cluster: &ProcessCluster, words: &str, code: i32, says: &str) {
     let output = run_cli(cluster, words);
@@ -88,8 +97,7 @@ fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
     let drained = run_cli_ok(&cluster, "node drain 1 --yes --wait --reason kernel");
     assert!(drained.starts_with("n1 is drained"), "{drained}");
     assert_eq!(run_cli_ok(&cluster, "node drain 1 --yes --wait"), "n1 is already drained\n");
-    run_cli_ok(&cluster, "cluster wait --for healthy");
-    let status = run_cli_ok(&cluster, "cluster status");
+    let status = status_once_healthy(&cluster);
     let undrain = "n1 is drained (kernel)  undo:   steadfast node undrain 1\n";
     assert!(status.starts_with("healthy: 4/4 nodes") && status.contains(undrain), "{status}");
     let leads = "steadfast_shard_leads{shard=\"0\"}";
@@ -151,8 +159,7 @@ fn one_node_is_a_cluster_and_grows_to_three_under_load() {
     cluster.nodes[0].start();
     let ready = || cluster.nodes[0].responds_ok("/readyz").then_some(());
     eventually("it needs nobody else", ready);
-    run_cli_ok(&cluster, "cluster wait --for healthy");
-    let status = run_cli_ok(&cluster, "cluster status");
+    let status = status_once_healthy(&cluster);
     assert!(status.starts_with("healthy: 1/1 nodes, 4/4 shards led, can lose no node"), "{status}");
 
     let load = BackgroundLoad::start_at_addresses(vec![cluster.nodes[0].http], test_seed(), LoadPlan::default());
@@ -164,8 +171,7 @@ fn one_node_is_a_cluster_and_grows_to_three_under_load() {
     let outcome = load.finish(&cluster);
     assert!(outcome.failures.is_empty(), "{outcome:?}");
     cluster.assert_replicas_equal();
-    run_cli_ok(&cluster, "cluster wait --for healthy");
-    let status = run_cli_ok(&cluster, "cluster status");
+    let status = status_once_healthy(&cluster);
     let headline = "healthy: 3/3 nodes, 4/4 shards led, can lose 1 more node";
     assert!(status.starts_with(headline), "{status}");
     cluster.nodes[0].kill();
@@ -177,7 +183,7 @@ fn check_wait_can_resume(cluster: &ProcessCluster) {
     run_cli_ok(cluster, "placement pause --yes --reason lunch");
     let mut waiting = spawn_cli(cluster, "node remove 4 --yes --wait");
     let status = eventually("the node is leaving", || {
-        Some(run_cli_ok(cluster, "cluster status")).filter(|it| it.contains("n4 is leaving"))
+        Some(status_once_healthy(cluster)).filter(|it| it.contains("n4 is leaving"))
     });
     assert!(status.contains("placement is paused (lunch)"), "{status}");
     let words = status.split("follow: steadfast ").nth(1).and_then(|it| it.lines().next());

@@ -1,7 +1,5 @@
 //! What is wrong in a [`ClusterReport`], and what to do about it.
 
-use std::time::Duration;
-
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -30,9 +28,6 @@ pub struct ClusterProblem {
     pub next: String,
 }
 
-/// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
-pub const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
-
 pub(super) const LOST_QUORUM_ADVICE: &str =
     "start the nodes that are down; if their data is lost for good: steadfast cluster recover --help";
 
@@ -41,8 +36,14 @@ impl ClusterReport {
         ClusterStatus { node, headline: self.headline(), problems: self.problems(), report: self }
     }
 
-    pub fn may_be_between_leaders(&self) -> bool {
-        self.verdict == ClusterHealthVerdict::Unavailable && !self.lacks_quorum()
+    /// Whether a change of leader could explain all that is wrong, so that it is worth asking again.
+    pub(crate) fn may_be_between_leaders(&self) -> bool {
+        match self.verdict {
+            ClusterHealthVerdict::Unavailable => !self.lacks_quorum(),
+            // Nodes are asked at different moments: one can still lead while another, which has voted, is not ready.
+            ClusterHealthVerdict::Degraded => self.nodes.iter().all(|node| node.up || node.phase == NodeState::Joining),
+            _ => false,
+        }
     }
 
     pub(super) fn lacks_quorum(&self) -> bool {

@@ -1,15 +1,17 @@
 //! The cluster's verdict, from the views of all nodes that this one reaches.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use steadfast_cli::api::cluster::{ClusterView, NodeView};
-use steadfast_cli::output::problems::LEADERLESS_GRACE;
+use steadfast_cli::command::cluster::survey::survey_until_settled;
 use steadfast_cli::output::{ClusterReport, EndpointStatusResult};
 use steadfast_codec::types::NodeId;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::membership::operation_to_wire;
 use super::{local_view, view};
@@ -27,11 +29,7 @@ pub(in crate::http) async fn handle_verdict(
     request: Request,
 ) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
-    let (started, mut report) = (Instant::now(), survey(app).await);
-    while report.may_be_between_leaders() && started.elapsed() < LEADERLESS_GRACE {
-        sleep(LEADERLESS_GRACE / 5).await;
-        report = survey(app).await;
-    }
+    let Ok(mut report) = survey_until_settled(|| survey(app).map(Ok::<_, Infallible>)).await;
     report.add_operation_notices(&app.node.membership_operations().iter().map(operation_to_wire).collect::<Vec<_>>());
     Ok(json_response(StatusCode::OK, &report.into_status(app.node.cluster_id().map(|_| app.node.id().0))))
 }

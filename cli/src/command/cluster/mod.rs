@@ -1,11 +1,8 @@
 //! `steadfast cluster` and its subcommands
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
-use self::survey::survey_cluster;
+use self::survey::{survey_cluster, survey_until_settled};
 use super::change::ConfirmAndWaitFlags;
 use super::change::wait_for_operation;
 use super::error::CliError;
@@ -16,8 +13,7 @@ use crate::client::membership::Change;
 use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
-use crate::output::problems::LEADERLESS_GRACE;
-use crate::output::report::{ClusterHealthVerdict, ClusterReport};
+use crate::output::report::ClusterReport;
 
 pub mod survey;
 mod wait;
@@ -265,18 +261,11 @@ Examples:
 
 Queries every endpoint, and every node they list, for its local view, so it works with nodes down
 and without a quorum. A node counts only once its replicas have caught up. Exits with 10 unless the
-cluster is healthy; warnings do not change that.";
+cluster is healthy; neither warnings nor a change of leader within half a second affect that.";
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Surveys the cluster, again if a leader is missing, and adds the running operations.
+/// Surveys the cluster once its leaders have settled, and adds the running operations.
 pub(super) async fn survey_settled_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
-    let started = Instant::now();
-    let mut report = survey_cluster(client).await?;
-    while report.verdict == ClusterHealthVerdict::Unavailable && started.elapsed() < LEADERLESS_GRACE {
-        sleep(POLL_INTERVAL).await;
-        report = survey_cluster(client).await?;
-    }
+    let mut report = survey_until_settled(|| survey_cluster(client)).await?;
     if let Some(endpoint) = &report.newest {
         // Optional: they only add reasons to the report, and older nodes have none.
         let operations = client.operations_at(endpoint).await.unwrap_or_default();

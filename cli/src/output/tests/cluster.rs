@@ -4,7 +4,8 @@ use super::*;
 use crate::api::cluster::{
     ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView, Unreachable,
 };
-use crate::output::report::EndpointStatusResult;
+use crate::command::cluster::survey::survey_until_settled;
+use crate::output::report::{ClusterHealthVerdict, EndpointStatusResult};
 
 /// What node `node` of three says: shard s is led by node s mod 3 + 1.
 fn cluster_view(node: u32, shards: u32) -> ClusterView {
@@ -70,6 +71,34 @@ fn assert_rendered(output: &CliCommandResult, width: usize, expected: &str) {
     let text = render_to_string(output, TerminalStyle { width: Some(width), ..PIPE });
     assert_eq!(text, expected, "\n{text}");
     assert!(text.lines().all(|line| line.len() <= width), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_waits_briefly_for_a_change_of_leader_whichever_node_sees_it() {
+    use ClusterHealthVerdict::{Degraded, Healthy, Unavailable};
+    let with_candidate = |candidate: u32| {
+        let witness = |node: u32| {
+            let mut view = cluster_view(node, 1);
+            if node == candidate {
+                view.unready = Some("shard s0 has no leader".to_owned());
+                (view.shards[0].role, view.shards[0].leader) = (Role::Candidate, None);
+            }
+            EndpointStatusResult { endpoint: format!("http://127.0.0.1:730{node}"), view: Ok(view) }
+        };
+        ClusterReport::from_endpoint_reports((1..=3).map(witness).collect())
+    };
+    // Each report is seen so many times, and a healthy one after that.
+    for (report, times, expected) in [
+        (with_candidate(1), 2, Healthy),
+        (with_candidate(2), 2, Healthy),
+        (with_candidate(1), 10, Unavailable),
+        (with_candidate(2), 10, Degraded),
+        (cluster_report(&[1, 2], 1), 1, Degraded),
+    ] {
+        let mut reports = std::iter::repeat_n(report.clone(), times).chain([cluster_report(&[1, 2, 3], 1)]);
+        let settled = survey_until_settled(|| std::future::ready(reports.next().ok_or("asked once too often"))).await;
+        assert_eq!(settled.map(|it| it.verdict), Ok(expected), "{times} times {report:?}");
+    }
 }
 
 #[test]
