@@ -18,7 +18,7 @@
 //! ```
 //!
 //! Log beyond `SEGMENTS_MIN` segments must leave the disk room for snapshots, and `segments_max` bounds it in
-//! any case.
+//! any case. A quarter past the replay bound or the segments allowed, snapshots are urgent, and wait for no other node.
 //!
 //! # Slowing down
 //!
@@ -311,6 +311,8 @@ pub(crate) struct GroupsDueForSnapshot {
     pub due: Vec<GroupId>,
     /// They keep the oldest segment from being freed, and the log has more than it should, or that one is retired.
     pub pinning: Vec<GroupId>,
+    /// The log is well past where it asks for snapshots, or may be damaged.
+    pub is_urgent: bool,
 }
 
 impl GroupsDueForSnapshot {
@@ -340,9 +342,12 @@ impl WalSegmentCountLimits {
         self.soft_max = match index.snapshots_bytes() {
             Some(data_bytes) => {
                 let wanted = segments(limits::LOG_BYTES_PER_DATA * data_bytes);
-                let spared = segments(free_bytes.saturating_sub(2 * data_bytes));
-                let more = wanted.min(used.saturating_add(spared));
-                limits::SEGMENTS_MIN.max(more).min(config.segments_max)
+                let fitting = match free_bytes.checked_sub(2 * data_bytes) {
+                    Some(spare_bytes) => used.saturating_add(segments(spare_bytes)),
+                    // No fewer: a snapshot takes room while it is built, which is no reason to slow or refuse writes.
+                    None => used.saturating_sub(1),
+                };
+                limits::SEGMENTS_MIN.max(wanted.min(fitting)).min(config.segments_max)
             }
             None => config.segments_max,
         };
@@ -374,12 +379,16 @@ pub(super) fn snapshot_demand(
     let worth = worth.map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let all = unsaved.iter().map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let mut due = largest_groups_if_total_over(&worth, least);
-    due.extend(largest_groups_if_total_over(&all, least.max(limits::LOG_REPLAY_BYTES_MAX)));
+    let replay_bytes_max = least.max(limits::LOG_REPLAY_BYTES_MAX);
+    due.extend(largest_groups_if_total_over(&all, replay_bytes_max));
     due.sort_unstable();
     due.dedup();
     let oldest = index.oldest_segment().filter(|oldest| allowed.soft_max < used || Some(*oldest) <= retired_through);
     let pins = index.groups.iter().filter(|(_, holding)| oldest.is_some() && holding.oldest_segment() == oldest);
-    GroupsDueForSnapshot { due, pinning: pins.map(|(group, _)| *group).collect() }
+    let is_urgent = 5 * replay_bytes_max < 4 * all.iter().map(|(_, bytes)| bytes).sum::<u64>()
+        || 5 * allowed.soft_max < 4 * used
+        || oldest.is_some() && oldest <= retired_through;
+    GroupsDueForSnapshot { due, pinning: pins.map(|(group, _)| *group).collect(), is_urgent }
 }
 
 /// If the groups together hold more than `bound` bytes, returns the one that holds most.

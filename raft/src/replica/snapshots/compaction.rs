@@ -20,7 +20,7 @@
 //!
 //! # Scheduling
 //!
-//! The shards of a node build their snapshots one at a time (decision 10).
+//! The shards of a node build their snapshots one at a time (decision 10), and large ones [at their turn](stagger).
 //!
 //! While a snapshot is written, the state retains overwritten values and the log gets less disk bandwidth. One shard at
 //! a time bounds both costs, for any number of shards.
@@ -43,6 +43,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use super::stagger;
 use crate::replica::Shard;
 use crate::replica::types::to_log_position;
 use crate::snapshot::SnapshotError;
@@ -87,10 +88,12 @@ pub(crate) async fn run_compaction(
 ) {
     let group = shard.group();
     loop {
+        let due =
+            stagger::wait_until_due(&mut pressure, group, || shard.time_until_snapshot_turn(), || turns.is_idle());
         let asker = tokio::select! {
             biased;
-            pressed = pressure.wait_for(|pressure| pressure.includes(group)) => {
-                if pressed.is_err() {
+            due = due => {
+                if due.is_none() {
                     return;
                 }
                 None
@@ -166,6 +169,14 @@ impl Shard {
         let ((asker_begun, begun), (asker_saved, saved)) = (oneshot::channel(), oneshot::channel());
         let asker = SnapshotRequestWaiter { begun: asker_begun, saved: asker_saved };
         self.inner.snapshot_requests.try_send(asker).is_ok().then_some(SnapshotRequestHandle { begun, saved })
+    }
+
+    fn time_until_snapshot_turn(&self) -> Option<Duration> {
+        let replicas = self.member_replicas();
+        let rank = replicas.iter().position(|replica| *replica == self.replica_id())?;
+        let snapshot_bytes = self.snapshots().metrics.bytes.get().cast_unsigned();
+        let wall_ms = self.time().system_clock().wall_ms();
+        stagger::time_until_turn(wall_ms, snapshot_bytes, rank as u64, replicas.len() as u64)
     }
 
     /// Snapshots the applied state and purges the log below it. Returns the position of the newest snapshot.
@@ -247,6 +258,10 @@ impl Default for SnapshotQueue {
 }
 
 impl SnapshotQueue {
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.available_permits() == usize::from(limits::SNAPSHOT_LOADS_MAX)
+    }
+
     async fn acquire(&self, permits: u8) -> SnapshotPermit {
         let held = Arc::clone(&self.queue).acquire_many_owned(permits.into()).await;
         SnapshotPermit { _held: held.expect("nobody closes it") }

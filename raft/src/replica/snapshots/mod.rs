@@ -50,6 +50,7 @@ pub mod fetch;
 mod opening;
 pub mod receive;
 pub mod snapshot_data;
+mod stagger;
 
 type RaftSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;

@@ -186,6 +186,41 @@ fn the_log_may_grow_with_the_data_where_the_disk_has_room() {
     });
 }
 
+/// Fills the log of a mebibyte of data, on a disk with room for so many segments. Returns how many it has when its
+/// demand for snapshots is first `wanted`.
+async fn segments_at_demand(free: u64, wanted: fn(&GroupsDueForSnapshot) -> bool) -> u64 {
+    let disk = SimDisk::new(30);
+    let node = start_wal(&disk, 1, WalConfig { segments_max: 40, ..SMALL }).expect("it opens");
+    node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
+    disk.set_free_bytes(free * SMALL.segment_bytes);
+    for index in 0.. {
+        let _room = node.wal.reserve_for_proposal(3_000).expect("it asks before it is full");
+        append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
+        tokio::time::sleep(limits::DISK_SPACE_AGE_MAX).await;
+        if wanted(&node.wal.watch_snapshot_demand().borrow()) {
+            break;
+        }
+    }
+    node.wal.stats().segments
+}
+
+#[test]
+fn the_log_asks_for_snapshots_before_it_takes_their_room_on_the_disk() {
+    run_with_paused_time(30, async {
+        let is_pinned = |demand: &GroupsDueForSnapshot| !demand.pinning.is_empty();
+        assert_eq!(segments_at_demand(1_000, is_pinned).await, 40 + 1);
+        let segments = segments_at_demand(32 + 20, is_pinned).await;
+        assert!((18..=22).contains(&segments), "{segments}");
+    });
+}
+
+#[test]
+fn snapshots_are_urgent_before_writes_slow_down() {
+    run_with_paused_time(31, async {
+        assert_eq!(segments_at_demand(1_000, |demand| demand.is_urgent).await, 40 * 5 / 4 + 1);
+    });
+}
+
 #[test]
 fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
     run_with_paused_time(24, async {
