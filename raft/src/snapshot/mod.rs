@@ -86,7 +86,7 @@ pub enum SnapshotError {
     #[error("the snapshot of {group} at {position} is damaged: {what}")]
     Damaged { group: GroupId, position: LogPosition, what: String },
     /// An I/O error. Nothing is known of the snapshot, so nothing may be deleted.
-    #[error("the snapshots cannot be read: {0}")]
+    #[error("the snapshots cannot be read or written: {0}")]
     Io(#[from] io::Error),
 }
 

@@ -345,7 +345,9 @@ impl WalSegmentCountLimits {
                 let fitting = match free_bytes.checked_sub(2 * data_bytes) {
                     Some(spare_bytes) => used.saturating_add(segments(spare_bytes)),
                     // No fewer: a snapshot takes room while it is built, which is no reason to slow or refuse writes.
-                    None => used.saturating_sub(1),
+                    None if data_bytes + data_bytes / 4 <= free_bytes => used.saturating_sub(1),
+                    // A snapshot might not fit, and would fill the disk in vain.
+                    None => used,
                 };
                 limits::SEGMENTS_MIN.max(wanted.min(fitting)).min(config.segments_max)
             }

@@ -215,6 +215,30 @@ fn the_log_asks_for_snapshots_before_it_takes_their_room_on_the_disk() {
 }
 
 #[test]
+fn the_log_asks_for_no_snapshot_that_would_not_fit() {
+    run_with_paused_time(32, async {
+        let disk = SimDisk::new(32);
+        let node = start_wal(&disk, 1, WalConfig { segments_max: 40, ..SMALL }).expect("it opens");
+        node.group_log(1).note_snapshot_index_and_size(None, 1 << 20).await.expect("it runs");
+        for index in 0..200 {
+            append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
+        }
+        // The data takes 16 segments.
+        for (free, pinning) in [(15, vec![]), (24, vec![group_id(1)]), (40, vec![])] {
+            disk.set_free_bytes(free * SMALL.segment_bytes);
+            node.wal.refresh_free_space();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            assert_eq!(
+                node.wal.watch_snapshot_demand().borrow().pinning,
+                pinning,
+                "{free} free: {:?}",
+                node.wal.stats()
+            );
+        }
+    });
+}
+
+#[test]
 fn snapshots_are_urgent_before_writes_slow_down() {
     run_with_paused_time(31, async {
         assert_eq!(segments_at_demand(1_000, |demand| demand.is_urgent).await, 40 * 5 / 4 + 1);
