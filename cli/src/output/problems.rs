@@ -42,7 +42,10 @@ impl ClusterReport {
             ClusterHealthVerdict::Unavailable => !self.lacks_quorum(),
             // Nodes are asked at different moments: one can still lead while another, which has voted, is not ready.
             ClusterHealthVerdict::Degraded => self.nodes.iter().all(|node| node.up || node.phase == NodeState::Joining),
-            _ => false,
+            ClusterHealthVerdict::Healthy
+            | ClusterHealthVerdict::NotFounded
+            | ClusterHealthVerdict::Mixed
+            | ClusterHealthVerdict::Unreachable => false,
         }
     }
 
