@@ -344,7 +344,7 @@ impl WalSegmentCountLimits {
                 let wanted = segments(limits::LOG_BYTES_PER_DATA * data_bytes);
                 let fitting = match free_bytes.checked_sub(2 * data_bytes) {
                     Some(spare_bytes) => used.saturating_add(segments(spare_bytes)),
-                    // No fewer: a snapshot takes room while it is built, which is no reason to slow or refuse writes.
+                    // One fewer asks for a snapshot. Many fewer would slow or refuse writes while that takes room.
                     None if data_bytes + data_bytes / 4 <= free_bytes => used.saturating_sub(1),
                     // A snapshot might not fit, and would fill the disk in vain.
                     None => used,
@@ -387,8 +387,9 @@ pub(super) fn snapshot_demand(
     due.dedup();
     let oldest = index.oldest_segment().filter(|oldest| allowed.soft_max < used || Some(*oldest) <= retired_through);
     let pins = index.groups.iter().filter(|(_, holding)| oldest.is_some() && holding.oldest_segment() == oldest);
-    let is_urgent = 5 * replay_bytes_max < 4 * all.iter().map(|(_, bytes)| bytes).sum::<u64>()
-        || 5 * allowed.soft_max < 4 * used
+    let is_a_quarter_past = |value: u64, bound: u64| bound + bound / 4 < value;
+    let is_urgent = is_a_quarter_past(all.iter().map(|(_, bytes)| bytes).sum(), replay_bytes_max)
+        || is_a_quarter_past(used as u64, allowed.soft_max as u64)
         || oldest.is_some() && oldest <= retired_through;
     GroupsDueForSnapshot { due, pinning: pins.map(|(group, _)| *group).collect(), is_urgent }
 }

@@ -3,7 +3,7 @@
 //! The log triggers it ([`GroupsDueForSnapshot`]) when a shard's log since its last snapshot is as large as the snapshot, or
 //! when old entries pin the oldest segment of an overlong log. Safety comes from the order: the snapshot is durable and
 //! verified before openraft learns of it, and only then is the log purged, up to the older of the two retained
-//! snapshots. A node's shards compact in turn.
+//! snapshots. A node's shards compact one at a time.
 //!
 //! openraft keeps what a follower is being sent, so a slow follower keeps the log from being purged:
 //!
@@ -32,7 +32,7 @@
 //! ```
 //!
 //! A shard under log pressure must not wait long, because a full log blocks all writes. So at most one explicitly
-//! requested snapshot is in the queue. A shard that stops gives up its place and its turn, although a write in progress
+//! requested snapshot is in the queue. A shard that stops gives up its place and its permit, although a write in progress
 //! may still finish.
 
 use std::sync::Arc;
@@ -82,14 +82,13 @@ impl SnapshotRequestHandle {
 /// Takes a snapshot on log pressure or on request, until the log is closed.
 pub(crate) async fn run_compaction(
     shard: Shard,
-    turns: SnapshotQueue,
+    queue: SnapshotQueue,
     mut pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
     mut askers: mpsc::Receiver<SnapshotRequestWaiter>,
 ) {
     let group = shard.group();
     loop {
-        let due =
-            stagger::wait_until_due(&mut pressure, group, || shard.time_until_snapshot_turn(), || turns.is_idle());
+        let due = stagger::wait_for_turn(&mut pressure, group, || shard.time_until_snapshot_turn(), || queue.is_idle());
         let asker = tokio::select! {
             biased;
             due = due => {
@@ -100,14 +99,14 @@ pub(crate) async fn run_compaction(
             }
             Some(asker) = askers.recv() => Some(asker),
         };
-        let Some(turn) = acquire_snapshot_permit(&turns, &mut pressure, group).await else { return };
+        let Some(permit) = acquire_snapshot_permit(&queue, &mut pressure, group).await else { return };
         if asker.is_none() && !pressure.borrow().includes(group) {
             // Earlier snapshots have relieved the log pressure.
             continue;
         }
         let is_due = asker.is_some() || pressure.borrow().due.contains(&group);
         if !is_due && shard.trigger_log_purge_if_pending().await {
-            drop(turn);
+            drop(permit);
             tokio::time::sleep(SNAPSHOT_INTERVAL_MIN).await;
             continue;
         }
@@ -116,7 +115,7 @@ pub(crate) async fn run_compaction(
             begun.send(()).unwrap_or(());
             saved
         });
-        let saved = shard.snapshot_and_purge(turn).await;
+        let saved = shard.snapshot_and_purge(permit).await;
         let pause = match &saved {
             Ok(_) => SNAPSHOT_INTERVAL_MIN,
             Err(error) => {
@@ -148,18 +147,18 @@ pub(crate) async fn cut_off_laggards_if_log_full(
 
 /// Waits for the permit of `group`, with priority as soon as it is under log pressure. `None`: the log is closed.
 pub(crate) async fn acquire_snapshot_permit(
-    turns: &SnapshotQueue,
+    queue: &SnapshotQueue,
     pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
     group: GroupId,
 ) -> Option<SnapshotPermit> {
     let pressed = async {
         pressure.wait_for(|pressure| pressure.includes(group)).await.ok()?;
-        Some(turns.acquire_for_log_pressure().await)
+        Some(queue.acquire_for_log_pressure().await)
     };
     tokio::select! {
         biased;
-        turn = pressed => turn,
-        turn = turns.acquire_for_request() => Some(turn),
+        permit = pressed => permit,
+        permit = queue.acquire_for_request() => Some(permit),
     }
 }
 
@@ -180,8 +179,8 @@ impl Shard {
     }
 
     /// Snapshots the applied state and purges the log below it. Returns the position of the newest snapshot.
-    pub(crate) async fn snapshot_and_purge(&self, turn: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
-        let saved = self.save_snapshot(turn).await?;
+    pub(crate) async fn snapshot_and_purge(&self, permit: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
+        let saved = self.save_snapshot(permit).await?;
         if self.register_snapshot_with_raft(saved).await {
             // A stopped replica purges nothing; its next start does.
             self.trigger_log_purge_if_pending().await;
@@ -201,7 +200,7 @@ impl Shard {
 
     /// Ensures that a snapshot covers the applied state, then releases the permit: openraft may need its own to adopt
     /// it.
-    async fn save_snapshot(&self, _turn: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
+    async fn save_snapshot(&self, _permit: SnapshotPermit) -> Result<LogPosition, SnapshotError> {
         let content = self.read_applied_state().clone();
         match self.snapshots().newest_position().await? {
             // Nothing was applied since: only the fallback snapshot can be dropped.

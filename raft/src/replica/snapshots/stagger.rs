@@ -35,7 +35,7 @@ pub(super) fn time_until_turn(wall_ms: u64, snapshot_bytes: u64, rank: u64, repl
 }
 
 /// Waits until `group` should snapshot: at its turn, or as soon as that is urgent. `None`: the log is closed.
-pub(super) async fn wait_until_due(
+pub(super) async fn wait_for_turn(
     pressure: &mut watch::LatestValueReceiver<GroupsDueForSnapshot>,
     group: GroupId,
     time_until_turn: impl Fn() -> Option<Duration>,
@@ -87,7 +87,7 @@ mod tests {
         let queue = SnapshotQueue::default();
         let waited = async |until_turn: Option<Duration>| {
             let started = Instant::now();
-            wait_until_due(&mut pressure.clone(), GROUP, || until_turn, || queue.is_idle()).await?;
+            wait_for_turn(&mut pressure.clone(), GROUP, || until_turn, || queue.is_idle()).await?;
             Some(started.elapsed())
         };
         assert_eq!(waited(None).await, Some(Duration::ZERO));

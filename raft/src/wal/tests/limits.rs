@@ -5,6 +5,10 @@ use steadfast_codec::limits;
 
 use super::*;
 use crate::sys::disk::sim::SimDiskFailureMode;
+use crate::wal::batch::SegmentId;
+use crate::wal::index::{SnapshotCoverage, WalIndex, WalSegmentAndOffset};
+use crate::wal::record::WalRecord;
+use crate::wal::space::{WalSegmentCountLimits, snapshot_demand};
 
 /// Appends `bytes` to a group, if there is room, and lets it snapshot all of it twice.
 async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usize) {
@@ -243,6 +247,23 @@ fn snapshots_are_urgent_before_writes_slow_down() {
     run_with_paused_time(31, async {
         assert_eq!(segments_at_demand(1_000, |demand| demand.is_urgent).await, 40 * 5 / 4 + 1);
     });
+}
+
+#[test]
+fn snapshots_are_urgent_well_past_the_replay_bound_or_after_damage() {
+    let demand = |mebibytes: u64, retired_through: Option<SegmentId>| {
+        let (mut index, payload) = (WalIndex::default(), sized_entry(1, 0, 1 << 20).payload);
+        index.record_snapshot(group_id(1), SnapshotCoverage { next: 0, bytes: 1 << 30 });
+        let entries = (0..mebibytes).map(|at| LogEntry { position: log_position(1, at), payload: payload.clone() });
+        let at = WalSegmentAndOffset { segment: SegmentId(1), offset: 0 };
+        assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
+        let demand = snapshot_demand(&SMALL, WalSegmentCountLimits::new(&SMALL), &index, (1, retired_through));
+        (demand.includes(group_id(1)), demand.is_urgent)
+    };
+    assert_eq!(demand(319, None), (false, false));
+    assert_eq!(demand(399, None), (true, false));
+    assert_eq!(demand(401, None), (true, true));
+    assert_eq!(demand(1, Some(SegmentId(1))), (true, true));
 }
 
 #[test]
