@@ -1,4 +1,4 @@
-# docker build -f deploy/Dockerfile -t steadfast:0.3.0 .
+# docker build -f deploy/Dockerfile -t steadfast:0.4.0 .
 # Debug symbols: docker build -f deploy/Dockerfile --target debug --output target/debian .
 FROM rust:1.95.0-bookworm AS build
 WORKDIR /steadfast

@@ -6,7 +6,7 @@
 name: steadfast
 
 x-node: &node
-  image: steadfast:0.3.0
+  image: steadfast:0.4.0
   build: { context: .., dockerfile: deploy/Dockerfile }
   restart: on-failure
   stop_grace_period: 15s
@@ -41,7 +41,7 @@ services:
     volumes: ["n3:/data"]
   # Bootstraps the cluster. Idempotent.
   init:
-    image: steadfast:0.3.0
+    image: steadfast:0.4.0
     command: [cluster, init, --endpoint, "http://n1:7301", --node, n1:7401, --node, n2:7401, --node, n3:7401]
     depends_on: [n1, n2, n3]
     restart: on-failure

@@ -30,7 +30,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: steadfast:0.3.0
+              image: steadfast:0.4.0
               workingDir: /backups
               command: [sh, -ec]
               # Old ones are deleted only after a new one has succeeded.

@@ -73,7 +73,7 @@ spec:
                   matchLabels: { app: steadfast }
       containers:
         - name: steadfast
-          image: steadfast:0.3.0
+          image: steadfast:0.4.0
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -156,7 +156,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: init
-          image: steadfast:0.3.0
+          image: steadfast:0.4.0
           args:
             - cluster
             - init

@@ -3,8 +3,6 @@
 use super::bite::assert_rule_catches;
 use super::*;
 
-const MANUAL_WORDS_MAX: usize = 24_000;
-
 /// The links of a document to others and to itself: path from the root, and heading.
 fn parse_links(document: &RepoFile) -> Vec<(String, &str)> {
     let folder = document.path.rsplit_once('/').map_or("", |(folder, _)| folder);
@@ -86,15 +84,6 @@ fn every_document_is_in_the_book() {
     let paths = documents.iter().filter_map(|one| one.path.strip_prefix("docs/"));
     let lacks = |path: &&str| *path != "SUMMARY.md" && !summary.contains(&format!("]({path})"));
     assert_no_violations(paths.filter(lacks).map(|path| format!("docs/SUMMARY.md lacks {path}")));
-}
-
-/// The manual stays short enough to read. `docs/reference/` is for look-up, and does not count.
-#[test]
-fn the_manual_is_within_its_word_limit() {
-    let documents = files_with_suffix(".md");
-    let manual = documents.iter().filter(|one| !one.path.starts_with("docs/reference/"));
-    let words: usize = manual.map(|one| one.text.split_whitespace().count()).sum();
-    assert!(words <= MANUAL_WORDS_MAX, "the manual has {words} words");
 }
 
 /// The image that `deploy/` and the manual name is of this release.

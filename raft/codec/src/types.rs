@@ -154,8 +154,10 @@ impl ReleaseVersion {
     pub const V0_2: Self = Self { major: 0, minor: 2 };
     /// The first whose batches name their release, and whose transactions are undone by a limit.
     pub const V0_3: Self = Self { major: 0, minor: 3 };
+    /// The first whose results say by their type, never by their text, that a request must run again.
+    pub const V0_4: Self = Self { major: 0, minor: 4 };
     /// That of this build.
-    pub const LATEST: Self = Self::V0_3;
+    pub const LATEST: Self = Self::V0_4;
 
     /// Parses it from a version like `0.2.1`.
     pub fn parse(version: &str) -> Option<Self> {

@@ -1,7 +1,7 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3 to 9 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!   header    version u8 = 3 to 10 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
@@ -29,7 +29,7 @@
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
 //! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a probe, a backup, a restore or a
-//! change of the replica count, and while there are idempotency records.
+//! change of the replica count, and while there are idempotency records; version 10 once the shard follows release 0.4.
 //! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
@@ -61,7 +61,9 @@ use crate::keyspace::{Keyspace, tree};
 use crate::values::collection::{Collection, ValueType, ValueTypeAndFieldTtlFlag};
 use crate::values::sequence;
 
-const CONTENT_VERSION: u8 = 9;
+const CONTENT_VERSION: u8 = 10;
+/// The last version of release 0.3.
+const CONTENT_VERSION_SESSIONS: u8 = 9;
 /// The version before sessions.
 const CONTENT_VERSION_TWO_PHASE: u8 = 8;
 /// The last version of release 0.2.
@@ -91,8 +93,10 @@ impl ShardStateMachine {
         let sessions = &self.keyspace.sessions;
         let idempotency_records = self.keyspace.idempotency.encoded_records();
         let has_tables = !sessions.is_unused() || 0 < idempotency_records.len() || 0 < self.keyspace.probe_counter;
-        let version = if has_tables || self.meta.needs_version_9() {
+        let version = if ReleaseVersion::V0_4 <= self.keyspace.release().max(self.meta.release()) {
             CONTENT_VERSION
+        } else if has_tables || self.meta.needs_version_9() {
+            CONTENT_VERSION_SESSIONS
         } else if is_latest || !self.two_phase.is_unused() {
             CONTENT_VERSION_TWO_PHASE
         } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {

@@ -51,6 +51,7 @@ const KEYSPACE_COMMANDS: [&str; 3] = ["KEYS *", "KEYS [a-d]", "FLUSHDB"];
 
 struct Cluster {
     shards: BTreeMap<ShardId, ShardStateMachine>,
+    release: ReleaseVersion,
     now: LogTime,
     sequence: u64,
 }
@@ -59,6 +60,7 @@ struct Cluster {
 struct TestAccess {
     shards: BTreeMap<ShardId, ShardStateMachine>,
     remote: BTreeMap<ShardId, ShardStage>,
+    release: ReleaseVersion,
     now: LogTime,
 }
 
@@ -69,7 +71,7 @@ impl ShardAccess for TestAccess {
 
     fn open(&mut self, shard: ShardId) -> Result<OpenedStage, Interruption> {
         let state = self.shards.get(&shard).ok_or(Interruption::Unavailable(shard))?;
-        let mut local = Some(state.stage(self.now, ReleaseVersion::LATEST));
+        let mut local = Some(state.stage(self.now, self.release));
         self.remote.extend(local.take_if(|_| shard != SHARDS[0]).map(|stage| (shard, stage)));
         Ok(OpenedStage { revision: state.revision(), time: self.now, local })
     }
@@ -125,13 +127,19 @@ fn key(name: &'static str) -> Key {
 
 impl Cluster {
     fn new() -> Self {
-        Self { shards: SHARDS.into_iter().zip(SLOTS.map(shard_owning)).collect(), now: LogTime(1_000), sequence: 0 }
+        let shards = SHARDS.into_iter().zip(SLOTS.map(shard_owning)).collect();
+        Self { shards, release: ReleaseVersion::LATEST, now: LogTime(1_000), sequence: 0 }
     }
 
     fn run(&mut self, requests: &[WriteRequest]) -> (Vec<Result<WriteResult, Interruption>>, ShardParts) {
-        let access = Box::new(TestAccess { shards: self.shards.clone(), remote: BTreeMap::new(), now: self.now });
+        let access = Box::new(TestAccess {
+            shards: self.shards.clone(),
+            remote: BTreeMap::new(),
+            release: self.release,
+            now: self.now,
+        });
         let cursors = ShardScanCursors::new(Default::default(), ClusterId::default(), &SHARDS);
-        let mut shards = CrossShardKeyspace::new(access, cursors.into(), ReleaseVersion::LATEST, self.now);
+        let mut shards = CrossShardKeyspace::new(access, cursors.into(), self.release, self.now);
         let mut results = Vec::new();
         for request in requests {
             let result;
@@ -380,7 +388,7 @@ fn a_stopped_cluster_applies_the_parts_that_were_committed() {
 
 #[test]
 fn the_steps_of_a_commit_match_golden_bytes() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster { release: ReleaseVersion::V0_3, ..Cluster::new() };
     cluster.commit("RPUSH b x");
     let (_, parts) = cluster.run(&[commands("RENAME b a|INCR e")]);
     let (id, (_, ShardPart { header, writes, .. })) = (cluster.id(), parts[1].clone());

@@ -6,7 +6,7 @@
 //!   record   length u32 | entry | digest u64 of its replies, its events and the state after it
 //! ```
 //!
-//! At a release, `STEADFAST_TEST_RECORD=1 cargo test --workspace --lib released` adds its file. None is ever changed.
+//! At a release, `STEADFAST_TEST_RECORD=1 cargo test --workspace --test machine released` adds its file. None is ever changed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use super::codec::{encode_legacy_reply, test_key, unhex};
 use super::operations::{FILLS, call_for_key, random_calls, run_call, state_filled_by};
 
 /// Every release that logs operations.
-const RELEASED: [ReleaseVersion; 1] = [ReleaseVersion::V0_2];
+const RELEASED: [ReleaseVersion; 2] = [ReleaseVersion::V0_2, ReleaseVersion::V0_3];
 
 fn fixture_path(release: ReleaseVersion) -> PathBuf {
     format!("{}/tests/released/{release}.log", env!("CARGO_MANIFEST_DIR")).into()
