@@ -10,14 +10,17 @@ use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, stream};
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use steadfast_codec::limits;
+use steadfast_codec::types::Vote;
 use tokio::sync::oneshot;
 
+use super::election::campaign::honours_earlier_leases;
 use super::rpc::{PayloadKind, join_entry, split_entry};
 use super::types::{
-    OpenraftTypeConfig, RaftEntry, RaftLogId, RaftVote, from_raft_vote, to_log_position, to_raft_log_id, to_raft_vote,
+    EncodedEntry, OpenraftTypeConfig, RaftEntry, RaftLogId, RaftVote, from_raft_vote, to_log_position, to_raft_log_id,
+    to_raft_vote,
 };
 use crate::wal::{GroupLog, LogEntry, WalEntryPayload};
 
@@ -27,12 +30,12 @@ pub(crate) struct RaftLogStore(pub GroupLog);
 
 const READ_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
 
-impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let pieces = stream::try_unfold((self.0.clone(), to_index_range(&range)), async |(log, range)| {
+/// Stands for commands that were left in the log. No real entry is empty.
+const LEFT_IN_LOG: EncodedEntry = EncodedEntry(Bytes::new());
+
+impl RaftLogStore {
+    fn read_in_pieces(&self, range: Range<u64>) -> impl Stream<Item = io::Result<RaftEntry>> + use<> {
+        let pieces = stream::try_unfold((self.0.clone(), range), async |(log, range)| {
             let entries = log.entries(range.clone(), READ_BYTES_MAX).await?;
             let Some(last) = entries.last() else { return Ok::<_, io::Error>(None) };
             let rest = last.position.index + 1..range.end;
@@ -41,11 +44,50 @@ impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
         pieces.try_flatten()
     }
 
+    /// Gives committed entries the commands that [`RaftLogReader::entries_stream`] left in the log.
+    pub(super) fn with_commands<S>(&self, entries: S) -> impl Stream<Item = S::Item>
+    where
+        S: Stream<Item = io::Result<EntryResponder<OpenraftTypeConfig>>> + Unpin,
+    {
+        stream::try_unfold((entries, Vec::new().into_iter()), move |(mut entries, mut piece)| async move {
+            let Some((mut entry, responder)) = entries.try_next().await? else { return Ok(None) };
+            if entry.payload == EntryPayload::Normal(LEFT_IN_LOG) {
+                let position = to_log_position(&entry.log_id);
+                let is_wanted = |it: &LogEntry| it.position == position;
+                let mut whole = piece.find(is_wanted);
+                if whole.is_none() {
+                    let end = position.index + 1 + entries.size_hint().0 as u64;
+                    piece = self.0.entries(position.index..end, READ_BYTES_MAX).await?.into_iter();
+                    whole = piece.find(is_wanted);
+                }
+                let missing = || io::Error::other(format!("entry {position} left the log before it was applied"));
+                entry = to_raft_entry(whole.ok_or_else(missing)?)?;
+            }
+            Ok(Some(((entry, responder), (entries, piece))))
+        })
+    }
+}
+
+impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
+    /// Returns entries to be applied, without their commands: openraft collects them all, however large they are,
+    /// before it applies the first. [`RaftLogStore::with_commands`] completes each in its turn.
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        self.read_in_pieces(to_index_range(&range)).map_ok(|mut entry| {
+            if let EntryPayload::Normal(commands) = &mut entry.payload {
+                *commands = LEFT_IN_LOG;
+            }
+            entry
+        })
+    }
+
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.entries_stream(range).await.try_collect().await
+        self.read_in_pieces(to_index_range(&range)).try_collect().await
     }
 
     async fn limited_get_log_entries(&mut self, first: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
@@ -59,7 +101,9 @@ impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
-        Ok(self.0.state().vote.map(to_raft_vote))
+        // openraft renews the lease of a committed vote.
+        let vote = self.0.state().vote.map(|it| Vote { committed: it.committed && honours_earlier_leases(), ..it });
+        Ok(vote.map(to_raft_vote))
     }
 }
 

@@ -3,6 +3,7 @@
 //! Readers take the lock for one lookup, apply for one batch; nobody awaits under it. A snapshot
 //! is built from an O(1) copy, so it stalls neither.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
@@ -24,6 +25,7 @@ use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
 use super::counts;
 use super::hashes::StateHashes;
 use super::history::{ShardEventHistory, WatchEventCursor};
+use super::log::RaftLogStore;
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
 use super::snapshots::ShardSnapshots;
@@ -285,10 +287,11 @@ impl ApplyProgress {
     }
 }
 
-/// What openraft drives: the replica and its snapshot store.
+/// What openraft drives: the replica, its log and its snapshot store.
 #[derive(Clone, Debug)]
 pub(crate) struct StateMachineAdapter {
     pub replica: Arc<SharedReplicaState>,
+    pub log: RaftLogStore,
     pub snapshots: ShardSnapshots,
     /// The shard's clock, which follows what is applied.
     pub time: Arc<ShardClock>,
@@ -308,7 +311,7 @@ impl RaftStateMachine<OpenraftTypeConfig> for StateMachineAdapter {
     where
         S: Stream<Item = io::Result<EntryResponder<OpenraftTypeConfig>>> + Unpin + OptionalSend,
     {
-        self.apply_all(entries).await
+        self.apply_all(pin!(self.log.with_commands(entries))).await
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

@@ -24,12 +24,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::InitializeError;
 use openraft::impls::EmptyNode;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::{Config, Raft, SnapshotPolicy};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, Semaphore, mpsc};
-use tokio::time::Instant;
 
 mod apply;
 pub mod content;
@@ -181,8 +181,7 @@ struct ShardInner {
     /// Notified when the leader's process seems to be gone.
     lost_leader: Notify,
     heartbeat_due: Notify,
-    /// When the current leader's last message arrived.
-    leader_heard: Mutex<Option<Instant>>,
+    leadership_changes: watch::LatestValueSender<()>,
     snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
     snapshot_queue: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
@@ -215,6 +214,7 @@ impl Shard {
         let replica = Arc::new(replica.with_cursors(parts.cursors).with_headroom(parts.headroom));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
+            log: RaftLogStore(log.clone()),
             snapshots: snapshots.clone(),
             time: Arc::clone(&time),
             snapshot_queue: parts.snapshot_queue.clone(),
@@ -262,7 +262,7 @@ impl Shard {
                 timers,
                 lost_leader: Notify::new(),
                 heartbeat_due: Notify::new(),
-                leader_heard: Mutex::default(),
+                leadership_changes: watch::LatestValueSender::default(),
                 snapshot_requests,
                 snapshot_queue: parts.snapshot_queue.clone(),
                 tasks: Mutex::default(),
@@ -281,8 +281,9 @@ impl Shard {
         askers: mpsc::Receiver<snapshots::compaction::SnapshotRequestWaiter>,
     ) {
         self.attach_task(runtime::spawn(read::stale::run_staleness_refresher(self.clone())));
-        self.attach_task(runtime::spawn(self.inner.restart_guard.enable_elections_on_expiry(self.raft().clone())));
+        self.attach_task(runtime::spawn(self.inner.restart_guard.enable_elections_on_expiry(self.clone())));
         self.attach_task(runtime::spawn(time::run_expiry_tick_loop(self.clone())));
+        self.attach_task(runtime::spawn(self.clone().announce_leadership_changes()));
         self.attach_task(runtime::spawn(counts::count_leader_changes(self.clone())));
         self.attach_task(runtime::spawn(election::campaign::run_fast_failover(self.clone())));
         self.attach_task(runtime::spawn(snapshots::compaction::cut_off_laggards_if_log_full(
@@ -362,8 +363,9 @@ impl Shard {
         match self.inner.raft.initialize(nodes).await {
             Ok(()) => Ok(()),
             Err(error) => match error.into_api_error() {
-                Some(openraft::errors::InitializeError::NotAllowed(_)) => Ok(()),
-                Some(openraft::errors::InitializeError::NotInMembers(error)) => Err(refused(error.to_string())),
+                Some(InitializeError::NotAllowed(_)) => Ok(()),
+                Some(InitializeError::NotInMembers(error)) => Err(refused(error.to_string())),
+                Some(InitializeError::InvalidMembership(error)) => Err(refused(error.to_string())),
                 None => Err(refused("the replica stopped".into())),
             },
         }

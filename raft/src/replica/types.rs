@@ -57,7 +57,9 @@ impl RaftTypeConfig for OpenraftTypeConfig {
     type Term = u64;
     type LeaderId = OpenraftLeaderId;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Self::D, Self::NodeId, Self::Node>;
+    type Membership = RaftMembership;
+    type MembershipEdit = openraft::ChangeMembers<Self::NodeId, Self::Node>;
+    type Payload = EntryPayload<Self::D, Self::Membership>;
     type Entry = openraft::impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = SeededRuntime;
     type Responder<T>
@@ -75,7 +77,7 @@ pub type OpenraftLeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type RaftLogId = openraft::type_config::alias::LogIdOf<OpenraftTypeConfig>;
 pub type RaftVote = openraft::type_config::alias::VoteOf<OpenraftTypeConfig>;
 pub(crate) type RaftEntry = openraft::type_config::alias::EntryOf<OpenraftTypeConfig>;
-pub(crate) type RaftMembership = openraft::Membership<u64, EmptyNode>;
+pub type RaftMembership = openraft::Membership<u64, EmptyNode>;
 
 pub(crate) fn to_log_position(id: &RaftLogId) -> LogPosition {
     LogPosition { term: term_from_leader_id(id.committed_leader_id()), index: id.index }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
-use tokio::time::Instant;
 
 use super::NodeInner;
 use super::cursors::handle_cursor_lookup;
@@ -130,8 +129,7 @@ impl NodeInner {
                 |full| PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("no room for entries: {full}"));
             wal.reserve_for_follower_append(bytes).map_err(full)
         };
-        let (shard, came) = (self.replica_or_refuse(group)?, Instant::now());
-        network::handle_append_entries(shard.raft(), body, admit, || shard.record_leader_contact(came)).await
+        network::handle_append_entries(self.replica_or_refuse(group)?.raft(), body, admit).await
     }
 
     fn replica_or_refuse(&self, group: GroupId) -> Result<Shard, PeerRequestRefusal> {

@@ -38,20 +38,18 @@
 //! state has promised nothing, so bootstrap does not wait.
 //!
 //! The period is the longest lease that this node may have granted, in this process or an earlier one; the node
-//! persists it.
+//! persists it. openraft also renews a lease when it starts, but by the present setting, which may be shorter.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use openraft::Raft;
 use rand::RngExt;
 use steadfast_codec::types::{NodeId, ReplicaRole, Vote};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::mutant::Mutant;
 use crate::replica::Shard;
-use crate::replica::machine::StateMachineAdapter;
-use crate::replica::types::{self, OpenraftTypeConfig};
+use crate::replica::types;
 use crate::sys::runtime;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 use crate::wal::GroupLogStatus;
@@ -132,6 +130,15 @@ fn campaign_interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<
     if next == Some(me) { PREFERRED_RETRY_MS } else { OTHERS_RETRY_MS }
 }
 
+/// False only for a mutant, and in the test that shows why the guard is needed.
+pub(crate) fn honours_earlier_leases() -> bool {
+    #[cfg(test)]
+    if !knob::is_guard_enabled() {
+        return false;
+    }
+    !Mutant::NoRestartGuard.is_enabled()
+}
+
 /// Keeps a replica out of elections until its earlier leases expire.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RestartElectionGuard {
@@ -142,10 +149,7 @@ impl RestartElectionGuard {
     /// Returns the guard of a replica that is being opened on a log in this state.
     pub(crate) fn new(log: &GroupLogStatus, lease: Duration) -> Self {
         let is_pristine = log.vote.is_none() && log.last.is_none() && log.purged.is_none();
-        let until = (!is_pristine && !Mutant::NoRestartGuard.is_enabled()).then(|| Instant::now() + lease);
-        #[cfg(test)]
-        let until = until.filter(|_| knob::is_guard_enabled());
-        Self { until }
+        Self { until: (!is_pristine && honours_earlier_leases()).then(|| Instant::now() + lease) }
     }
 
     /// Whether the replica must not take part in elections yet.
@@ -153,11 +157,11 @@ impl RestartElectionGuard {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    pub(crate) async fn enable_elections_on_expiry(self, raft: Raft<OpenraftTypeConfig, StateMachineAdapter>) {
+    pub(crate) async fn enable_elections_on_expiry(self, shard: Shard) {
         if let Some(until) = self.until {
             sleep_until(until).await;
         }
-        raft.runtime_config().elect(true);
+        shard.raft().runtime_config().elect(true);
     }
 }
 

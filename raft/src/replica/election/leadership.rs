@@ -15,14 +15,13 @@
 //!
 //! Writes are blocked throughout, so causes of delay are ruled out first: the successor must be a voter, have replied
 //! recently, and be nearly caught up. A transfer that still fails, because a message was lost, recovers by itself: the
-//! old leader has stopped its heartbeats, so a normal election follows within two election timeouts. A late message is
-//! ignored, because it carries its term.
+//! old leader has stopped its heartbeats, and campaigns again after an election timeout. A late message is ignored,
+//! because it carries its term.
 //!
 //! No write gets an unknown outcome. Commands that arrive meanwhile were never in an entry and are rerouted. An
 //! in-flight entry is in the successor's log, because the successor waits for it before campaigning; so it commits in
 //! the next term, and openraft, which keeps the waiters of a former leader's entries, replies to them here.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -96,20 +95,9 @@ impl Shard {
     /// Does not block: calls made while the replica is busy are coalesced.
     pub(crate) fn trigger_heartbeats(&self) {
         self.write_outcomes().expire();
-        let leads = self.is_leader();
-        if leads {
+        if self.is_leader() {
             self.inner.heartbeat_due.notify_one();
         }
-        // openraft's ticks only check whether an election is due, yet were most of an idle replica's cost. None is due
-        // within `election_min` of a leader's message, and ticks resume before then.
-        let heard = *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_led = heard.is_some_and(|at| at.elapsed() < self.inner.timers.reply_timeout());
-        self.raft().runtime_config().tick(!leads && !is_led);
-    }
-
-    /// Records when a leader's message arrived that was not rejected for its term.
-    pub(crate) fn record_leader_contact(&self, at: Instant) {
-        *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
     }
 
     /// Forwards heartbeat triggers to openraft, until the replica stops.
@@ -129,12 +117,21 @@ impl Shard {
 
     /// Waits until it differs from `before`: for callers that acted on that, which another thread may have changed.
     pub(crate) async fn wait_leadership_change_from(&self, before: &LeadershipView) {
-        // The other channel changes with each entry and tick, so waiting on it burdens an idle shard.
-        let mut metrics = self.inner.server_metrics.clone();
+        let mut changes = self.inner.leadership_changes.subscribe();
         while *before == self.leadership() {
-            if metrics.changed().await.is_err() {
-                // The replica stopped: there is nothing more to see.
-                return std::future::pending().await;
+            changes.changed().await.expect("the shard keeps the sender");
+        }
+    }
+
+    /// Wakes those who wait for a change of leadership, until the replica stops. openraft's own channel changes with
+    /// every message from the leader, and would wake them all each time.
+    pub(crate) async fn announce_leadership_changes(self) {
+        let (mut metrics, mut announced) = (self.inner.server_metrics.clone(), None);
+        while metrics.changed().await.is_ok() {
+            let now = Some(self.leadership());
+            if announced != now {
+                announced = now;
+                self.inner.leadership_changes.send_replace(());
             }
         }
     }

@@ -7,20 +7,10 @@
 //!
 //! # Acknowledgement times
 //!
-//! This module tracks the newest message that each follower has acknowledged.
+//! This module tracks the newest message that each follower has acknowledged, and when it was sent.
 //!
-//! openraft tracks that too, but its clock may run ahead. It takes a reply to entries as also acknowledging a later
-//! empty message that ends at the same entry (the one that carries the commit index):
-//!
-//! ```text
-//!   leader     t0: entries ------\    t2: empty ---- lost
-//!   follower                      taken -- answer ------> openraft: "it followed me at t2"
-//! ```
-//!
-//! If the reply was slow, the follower's lease may have expired while the leader still relies on it. Delaying the
-//! reply until the empty message is acknowledged too would fix that, but the entries would have to be resent
-//! whenever the empty message is late or lost. So openraft gets every reply at once, and reads rely on the times
-//! kept here: a message counts only when it is itself acknowledged.
+//! openraft tracks that too, but infers the message from the position in a reply, and here not every request gets a
+//! reply: see [`stream`]. Reads rely on the times kept here, where a message counts only when it is itself acknowledged.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,8 +26,8 @@ use openraft::errors::{NetworkError, RPCError, RaftError, ReplicationClosed, Str
 use openraft::impls::EmptyNode;
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::SnapshotOf;
@@ -48,7 +38,9 @@ use tokio::time::Instant;
 
 use self::deferral::ReplicationDeferral;
 use super::read::read_index::ReadIndexResponse;
-use super::rpc::messages::{check_target, decode_request, decode_response, encode_request, encode_response};
+use super::rpc::messages::{
+    AppendRange, AppendResponse, check_target, decode_request, decode_response, encode_request, encode_response,
+};
 use super::snapshots::snapshot_data::SnapshotData;
 use super::types::{OpenraftTypeConfig, RaftVote};
 use crate::replica::rpc::RaftWireFormat;
@@ -173,7 +165,7 @@ impl RaftNetworkFactory<OpenraftTypeConfig> for ReplicaNetwork {
     }
 }
 
-type AppendEntriesStreamResult = Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>;
+type AppendEntriesStreamResult = Result<AppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>;
 
 fn unreachable_error(error: &(impl std::error::Error + 'static)) -> RPCError<OpenraftTypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
@@ -208,16 +200,13 @@ impl ReplicaLink {
     ///
     /// Peers learn its last log index once a second, so a log that lost only newer entries passes the handshake.
     /// That is detected here: the replica must not vote, and stops.
-    fn track_ack_and_detect_log_loss(
-        &self,
-        response: StreamAppendResult<OpenraftTypeConfig>,
-    ) -> AppendEntriesStreamResult {
+    fn track_ack_and_detect_log_loss(&self, response: AppendResult<OpenraftTypeConfig>) -> AppendEntriesStreamResult {
         match &response {
             Ok(last) => {
                 let next = last.map_or(0, |last| last.index + 1);
                 self.acked_end.fetch_max(next, Ordering::Relaxed);
             }
-            Err(StreamAppendError::Conflict(at)) if at.index < self.acked_end.load(Ordering::Relaxed) => {
+            Err(AppendError::Conflict { log_id: at, .. }) if at.index < self.acked_end.load(Ordering::Relaxed) => {
                 tracing::error!(
                     replica = %self.to, index = at.index,
                     "a replica has lost an entry that it had acknowledged"
@@ -225,7 +214,7 @@ impl ReplicaLink {
                 (self.network.on_data_loss)(self.to.node());
                 return Err(malformed_reply_error(DecodeError::invalid("a log that went back")));
             }
-            Err(StreamAppendError::Conflict(_) | StreamAppendError::HigherVote(_)) => {}
+            Err(AppendError::Conflict { .. } | AppendError::HigherVote(_)) => {}
         }
         Ok(response)
     }
@@ -272,10 +261,11 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         &mut self,
         rpc: AppendEntriesRequest<OpenraftTypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
+    ) -> AppendEntriesStreamResult {
         self.network.record_announced_commit(&rpc);
         let what = (PeerRequestKind::Append, RPCTypes::AppendEntries);
-        self.call(what, &rpc, stream::reply_timeout(&rpc, &option)).await
+        let response = self.call(what, &rpc, stream::reply_timeout(&rpc, &option)).await?;
+        AppendRange::of(&rpc).result_of(response).map_err(malformed_reply_error)
     }
 
     fn stream_append<'s, S>(
@@ -285,7 +275,7 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
     ) -> BoxFuture<
         's,
         Result<
-            BoxStream<'s, Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>>,
+            BoxStream<'s, Result<AppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>>,
             RPCError<OpenraftTypeConfig>,
         >,
     >
@@ -387,13 +377,11 @@ where
     }
 }
 
-/// Handles an append, if `admit` reserves space for its entries. A heartbeat needs none. `follows` is called unless the
-/// sender is no longer the leader.
+/// Handles an append, if `admit` reserves space for its entries. A heartbeat needs none.
 pub(crate) async fn handle_append_entries<SM, R>(
     raft: &Raft<OpenraftTypeConfig, SM>,
     body: Bytes,
     admit: impl FnOnce(u64) -> Result<R, PeerRequestRefusal>,
-    follows: impl FnOnce(),
 ) -> Result<Bytes, PeerRequestRefusal>
 where
     SM: RaftStateMachine<OpenraftTypeConfig>,
@@ -401,11 +389,7 @@ where
     let bytes = body.len() as u64;
     let request: AppendEntriesRequest<OpenraftTypeConfig> = decode_and_check_recipient(raft, body)?;
     let _room = if request.entries.is_empty() { None } else { Some(admit(bytes)?) };
-    let response = raft.append_entries(request).await;
-    if response.as_ref().is_ok_and(|it| !matches!(it, AppendEntriesResponse::HigherVote(_))) {
-        follows();
-    }
-    encode_raft_response(response)
+    encode_raft_response(raft.append_entries(request).await.map(AppendResponse::from))
 }
 
 fn decode_and_check_recipient<M, SM>(raft: &Raft<OpenraftTypeConfig, SM>, body: Bytes) -> Result<M, PeerRequestRefusal>

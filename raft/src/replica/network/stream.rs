@@ -38,8 +38,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::base::BoxStream;
 use openraft::errors::{NetworkError, RPCError};
 use openraft::network::{RPCOption, RPCTypes};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use steadfast_codec::DecodeError;
+use openraft::raft::AppendEntriesRequest;
 use steadfast_codec::limits::{
     APPEND_BYTES_MAX, APPEND_RESPONSE_TIMEOUT, APPENDS_DELAY_MAX, APPENDS_INFLIGHT_BYTES_MAX, APPENDS_INFLIGHT_MAX,
     COMMIT_HOLD,
@@ -52,7 +51,7 @@ use super::{
     AppendEntriesStreamResult, ReplicaLink, SequenceNumberedInstant, malformed_reply_error, no_response_error,
     unreachable_error,
 };
-use crate::replica::rpc::messages::{decode_response, encode_request};
+use crate::replica::rpc::messages::{AppendRange, decode_response, encode_request};
 use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 use crate::sys::runtime::watch;
 use crate::transport::frame::PeerRequestKind;
@@ -102,8 +101,7 @@ struct InflightAppend {
     vote: Vote,
     /// A moment before it is sent.
     created_at: SequenceNumberedInstant,
-    prev_log_id: Option<RaftLogId>,
-    last: Option<RaftLogId>,
+    range: AppendRange,
     reply_timeout: Duration,
     /// Bytes in flight when it was sent, including its own.
     inflight_bytes: usize,
@@ -213,10 +211,10 @@ where
     fn fail_if_follower_too_slow(&self) -> Result<(), RPCError<OpenraftTypeConfig>> {
         let sent = self.sent.iter().map(|(request, _)| request);
         let mut unanswered = sent.chain(self.blocked.as_ref().map(|(request, _)| request));
-        let Some(oldest) = unanswered.find(|request| request.prev_log_id != request.last) else {
+        let Some(oldest) = unanswered.find(|request| request.range.previous != request.range.last) else {
             return Ok(());
         };
-        let first = oldest.prev_log_id.map_or(0, |before| before.index + 1);
+        let first = oldest.range.previous.map_or(0, |before| before.index + 1);
         if *self.route.network.retained_from.borrow() <= first {
             return Ok(());
         }
@@ -307,13 +305,11 @@ where
 
     fn encode(&self, request: &AppendEntriesRequest<OpenraftTypeConfig>) -> InflightAppend {
         self.route.network.record_announced_commit(request);
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         InflightAppend {
             body: encode_request(self.route.to, request),
             vote: types::from_raft_vote(&request.vote),
             created_at: self.route.network.ack_times().now(),
-            prev_log_id: request.prev_log_id,
-            last,
+            range: AppendRange::of(request),
             reply_timeout: reply_timeout(request, &self.option),
             inflight_bytes: 0,
         }
@@ -347,12 +343,6 @@ where
 
 impl InflightAppend {
     fn decode_response(&self, body: Bytes) -> AppendEntriesStreamResult {
-        let response: AppendEntriesResponse<OpenraftTypeConfig> =
-            decode_response(body).map_err(malformed_reply_error)?;
-        if response.is_conflict() && self.prev_log_id.is_none() {
-            let what = "a conflict with entries that nothing comes before";
-            return Err(malformed_reply_error(DecodeError::invalid(what)));
-        }
-        Ok(response.into_stream_result(self.prev_log_id, self.last))
+        decode_response(body).and_then(|response| self.range.result_of(response)).map_err(malformed_reply_error)
     }
 }

@@ -22,8 +22,8 @@
 //! 5. *Transfers end the lease.* The successor's election overrides the voters' leases, so the check
 //!    goes through openraft, in message order: a leader that has named a successor refuses
 //!    permanently from then on.
-//! 6. *An acknowledgement counts for the message that it answers.* openraft's clock may run ahead of
-//!    that, so ours must agree: see [`crate::replica::network::FollowerAckTimes`].
+//! 6. *An acknowledgement counts for the message that it answers.* openraft only infers that message,
+//!    so our own record must agree: see [`crate::replica::network::FollowerAckTimes`].
 //!
 //! Where the lease cannot be established, the read falls back to a full quorum check. Drift beyond 2 and hidden pauses
 //! go undetected.

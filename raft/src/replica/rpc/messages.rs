@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use steadfast_codec::types::ReplicaId;
@@ -11,11 +11,58 @@ use steadfast_codec::{
 };
 
 use super::RaftWireFormat;
-use crate::replica::types::{OpenraftTypeConfig, RaftVote};
+use crate::replica::types::{OpenraftTypeConfig, RaftLogId, RaftVote};
 use crate::snapshot::SnapshotManifest;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 const VERSION: u8 = 1;
+
+/// A follower's answer to an append. It names no position, because the leader knows those of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AppendResponse {
+    Success,
+    /// The follower lacks the entry that comes before those of the request.
+    Conflict,
+    HigherVote(RaftVote),
+}
+
+impl From<AppendResult<OpenraftTypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<OpenraftTypeConfig>) -> Self {
+        match result {
+            Ok(_last) => Self::Success,
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+/// The part of the log that an append covers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppendRange {
+    /// The entry before its first.
+    pub previous: Option<RaftLogId>,
+    /// Its last entry, or `previous` if it has none.
+    pub last: Option<RaftLogId>,
+}
+
+impl AppendRange {
+    pub(crate) fn of(request: &AppendEntriesRequest<OpenraftTypeConfig>) -> Self {
+        let previous = request.prev_log_id;
+        Self { previous, last: request.entries.last().map(|entry| entry.log_id).or(previous) }
+    }
+
+    /// Returns what a follower's answer to this append means.
+    pub(crate) fn result_of(self, response: AppendResponse) -> Result<AppendResult<OpenraftTypeConfig>, DecodeError> {
+        match (response, self.previous) {
+            (AppendResponse::Success, _) => Ok(Ok(self.last)),
+            (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (AppendResponse::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (AppendResponse::Conflict, None) => {
+                Err(DecodeError::invalid("a conflict with entries that nothing comes before"))
+            }
+        }
+    }
+}
 
 /// The first message of a snapshot's transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,13 +133,11 @@ const LOG_ID: OptionalValueCodec<RaftWireFormat> = OptionalValueCodec(RaftWireFo
 layout!(struct AppendEntriesRequest<OpenraftTypeConfig> as RaftWireFormat {
     vote: RaftWireFormat, prev_log_id: LOG_ID, leader_commit: LOG_ID, entries: RaftWireFormat
 });
-layout!(enum AppendEntriesResponse<OpenraftTypeConfig> as RaftWireFormat, "response to an append" {
+layout!(enum AppendResponse as RaftWireFormat, "response to an append" {
     0 => Success,
-    1 => PartialSuccess(last: LOG_ID),
     2 => Conflict,
     3 => HigherVote(vote: RaftWireFormat),
 });
-layout!(struct VoteRequest<OpenraftTypeConfig> as RaftWireFormat { vote: RaftWireFormat, last_log_id: LOG_ID, leadership_transfer });
 layout!(struct VoteResponse<OpenraftTypeConfig> as RaftWireFormat { vote: RaftWireFormat, vote_granted, last_log_id: LOG_ID });
 
 layout!(struct SnapshotManifest as RaftWireFormat { group, position, chunks, bytes, hash, membership });
@@ -106,6 +151,24 @@ impl CustomFieldCodec<()> for RaftWireFormat {
 
     fn get(&self, _input: &mut impl ByteSource) -> Result<(), DecodeError> {
         Ok(())
+    }
+}
+
+/// A flag stands for the leader that handed over to the candidate. That leader wrote the candidate's last entry: every
+/// leader begins by appending one, and its successor campaigns only once it has them all.
+impl CustomFieldCodec<VoteRequest<OpenraftTypeConfig>> for RaftWireFormat {
+    fn put(&self, request: &VoteRequest<OpenraftTypeConfig>, out: &mut impl ByteSink) {
+        self.put(&request.vote, out);
+        LOG_ID.put(&request.last_log_id, out);
+        request.leadership_transfer_from.is_some().put(out);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<VoteRequest<OpenraftTypeConfig>, DecodeError> {
+        let vote = self.get(input)?;
+        let last_log_id: Option<RaftLogId> = LOG_ID.get(input)?;
+        let is_transfer: bool = input.read()?;
+        let last_leader = last_log_id.map(|id| RaftVote { leader_id: *id.committed_leader_id(), committed: true });
+        Ok(VoteRequest { vote, last_log_id, leadership_transfer_from: last_leader.filter(|_| is_transfer) })
     }
 }
 

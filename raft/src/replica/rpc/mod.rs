@@ -10,7 +10,7 @@
 //! members   configs u8 | (count u16 | id u64 ...) ... | nodes u16 | id u64 ...
 //!
 //! append            vote | ?log id before | ?log id committed | count u32 | entry ...
-//!   answer          0 done | 1 ?log id: done so far | 2 conflict | 3 vote: a higher one
+//!   answer          0 done | 2 conflict | 3 vote: a higher one
 //! vote, pre-vote    vote | ?log id last | transfer u8
 //!   answer          vote | granted u8 | ?log id last
 //! transfer leader   vote | replica u64 | ?log id last
@@ -136,7 +136,10 @@ impl CustomFieldCodec<RaftMembership> for RaftWireFormat {
     }
 
     fn get(&self, input: &mut impl ByteSource) -> Result<RaftMembership, DecodeError> {
-        let configs = (0..input.read::<u8>()?).map(|_| decode_replica_ids(input)).collect::<Result<_, _>>()?;
+        let configs: Vec<_> = (0..input.read::<u8>()?).map(|_| decode_replica_ids(input)).collect::<Result<_, _>>()?;
+        if configs.iter().any(BTreeSet::is_empty) {
+            return Err(DecodeError::invalid("a configuration without voters"));
+        }
         RaftMembership::new(configs, decode_replica_ids(input)?)
             .map_err(|error| DecodeError::invalid(error.to_string()))
     }
@@ -167,8 +170,8 @@ fn decode_replica_ids(input: &mut impl ByteSource) -> Result<BTreeSet<u64>, Deco
 mod tests {
     use bytes::{BufMut, BytesMut};
     use openraft::raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     };
     use proptest::prelude::*;
     use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReplicaId, ShardId, Vote};
@@ -259,11 +262,10 @@ mod tests {
     #[test]
     fn every_raft_message_round_trips() {
         assert_request_round_trips(&sample_append_request());
-        assert_request_round_trips(&VoteRequest {
-            vote: make_vote(6, false),
-            last_log_id: None,
-            leadership_transfer: true,
-        });
+        for leadership_transfer_from in [None, Some(make_vote(5, true))] {
+            let (vote, last_log_id) = (make_vote(6, false), Some(make_log_id(5, 1, 9)));
+            assert_request_round_trips(&VoteRequest { vote, last_log_id, leadership_transfer_from });
+        }
         assert_request_round_trips(&TransferLeaderRequest::<OpenraftTypeConfig>::new(
             make_vote(5, true),
             TO.0,
@@ -277,12 +279,9 @@ mod tests {
         assert_request_round_trips(&SnapshotChunkPush { transfer: 3, number: 1, bytes: Bytes::from_static(b"chunk") });
         assert_request_round_trips(&SnapshotFinishRequest { transfer: 3 });
         assert_response_round_trips(&());
-        assert_response_round_trips(&AppendEntriesResponse::<OpenraftTypeConfig>::Success);
-        assert_response_round_trips(&AppendEntriesResponse::<OpenraftTypeConfig>::PartialSuccess(Some(make_log_id(
-            5, 1, 8,
-        ))));
-        assert_response_round_trips(&AppendEntriesResponse::<OpenraftTypeConfig>::Conflict);
-        assert_response_round_trips(&AppendEntriesResponse::<OpenraftTypeConfig>::HigherVote(make_vote(9, false)));
+        assert_response_round_trips(&AppendResponse::Success);
+        assert_response_round_trips(&AppendResponse::Conflict);
+        assert_response_round_trips(&AppendResponse::HigherVote(make_vote(9, false)));
         assert_response_round_trips(&VoteResponse::<OpenraftTypeConfig>::new(
             make_vote(6, false),
             Some(make_log_id(5, 1, 9)),
@@ -325,7 +324,8 @@ mod tests {
 
     #[test]
     fn other_raft_messages_match_golden_bytes() {
-        let vote = VoteRequest { vote: make_vote(6, false), last_log_id: None, leadership_transfer: true };
+        let leadership_transfer_from = Some(make_vote(5, true));
+        let vote = VoteRequest { vote: make_vote(6, false), last_log_id: None, leadership_transfer_from };
         let to = "010000000200000001";
         let six = "0000000000000006000000010000000100";
         assert_eq!(to_hex(&encode_request(TO, &vote)), [to, six, "0001"].concat());
@@ -333,8 +333,10 @@ mod tests {
         assert_eq!(to_hex(&encode_response(&granted)), ["01", six, "0100"].concat());
         let transfer = TransferLeaderRequest::<OpenraftTypeConfig>::new(make_vote(6, false), 9, None);
         assert_eq!(to_hex(&encode_request(TO, &transfer)), [to, six, "000000000000000900"].concat());
-        let higher = AppendEntriesResponse::<OpenraftTypeConfig>::HigherVote(make_vote(6, false));
+        let higher = AppendResponse::HigherVote(make_vote(6, false));
         assert_eq!(to_hex(&encode_response(&higher)), ["0103", six].concat());
+        assert_eq!(to_hex(&encode_response(&AppendResponse::Success)), "0100");
+        assert_eq!(to_hex(&encode_response(&AppendResponse::Conflict)), "0102");
         let chunk = SnapshotChunkPush { transfer: 3, number: 1, bytes: Bytes::from_static(b"c") };
         let expected = [to, "0000000000000003", "0000000000000001", "0000000163"];
         assert_eq!(to_hex(&encode_request(TO, &chunk)), expected.concat());
@@ -397,7 +399,7 @@ mod tests {
         drop(decode_request::<SnapshotBeginRequest>(bytes.clone()));
         drop(decode_request::<SnapshotChunkPush>(bytes.clone()));
         drop(decode_request::<SnapshotFinishRequest>(bytes.clone()));
-        drop(decode_response::<AppendEntriesResponse<OpenraftTypeConfig>>(bytes.clone()));
+        drop(decode_response::<AppendResponse>(bytes.clone()));
         drop(decode_response::<VoteResponse<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_response::<TransferLeaderResponse<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_response::<SnapshotResponse<OpenraftTypeConfig>>(bytes.clone()));

@@ -7,15 +7,10 @@
 //! # A log that reaches the snapshot
 //!
 //! A snapshot is installed only if the log lacks its last entry. Otherwise it counts as a heartbeat that commits that
-//! entry, and openraft 0.10.0-alpha.37 never sees it, which would go wrong in two ways:
-//!
-//! - If the entry is committed here, it replies at once, though the log may not be synced that far. After a crash the
-//!   leader would find acknowledged entries missing, and have the replica stopped as damaged.
-//! - If not, it installs the snapshot and moves its cursor of submitted entries back. Applying then stalls until the
-//!   next write, and may overtake the installation.
+//! entry, so the replica keeps its state and the history of its events.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::storage::Snapshot;
 use steadfast_codec::types::LogPosition;
 
@@ -131,9 +126,7 @@ impl Shard {
             return Ok(response);
         }
         let installed = self.raft().install_full_snapshot(vote, Snapshot { meta, snapshot: data });
-        installed.await.map_err(|fatal| halted_refusal(&fatal))?;
-        // A late append may have reached the position just before, and committed it: then nothing was installed.
-        self.try_commit_from_local_log(vote, position).await?.ok_or_else(unknown_transfer_refusal)
+        installed.await.map_err(|fatal| halted_refusal(&fatal))
     }
 
     /// Gives openraft the heartbeat of this leader that commits `position`. Returns the reply for the leader, once
@@ -147,9 +140,9 @@ impl Shard {
         let entries = Vec::new();
         let beat = AppendEntriesRequest { vote, prev_log_id: last, entries, leader_commit: last };
         Ok(match self.raft().append_entries(beat).await.map_err(|error| halted_refusal(&error))? {
-            AppendEntriesResponse::Success => Some(SnapshotResponse { vote }),
-            AppendEntriesResponse::HigherVote(vote) => Some(SnapshotResponse { vote }),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
+            Ok(_last) => Some(SnapshotResponse { vote }),
+            Err(AppendError::HigherVote(vote)) => Some(SnapshotResponse { vote }),
+            Err(AppendError::Conflict { .. }) => None,
         })
     }
 }

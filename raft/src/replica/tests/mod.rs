@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::{FutureExt, poll};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, poll, stream};
 use openraft::RaftLogReader;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, ShardId};
 use tokio::time::{Instant, sleep};
@@ -24,7 +24,8 @@ use super::content::AppliedReplicaState;
 use super::log::RaftLogStore;
 use super::log_time::PeerClockSamples;
 use super::machine::{SharedReplicaState, StateMachineAdapter};
-use super::rpc::messages::{decode_request, encode_response};
+use super::rpc::messages::{AppendResponse, decode_request, encode_response};
+use super::rpc::split_entry;
 use super::snapshots::ShardSnapshots;
 use super::snapshots::compaction::{SnapshotQueue, acquire_snapshot_permit};
 use super::time::ShardClock;
@@ -81,6 +82,7 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
                 1 << 20,
             )),
             snapshots: ShardSnapshots::new(GROUP, store, log.clone()),
+            log: RaftLogStore(log.clone()),
             time,
             snapshot_queue: SnapshotQueue::default(),
         };
@@ -125,6 +127,29 @@ fn entries_after_a_log_gap_are_not_sent() {
     }));
 }
 
+#[tokio::test(start_paused = true)]
+async fn entries_that_wait_to_be_applied_hold_no_commands() {
+    run_simulated(async {
+        let (_writer, mut log, _machine) = SimStoreBuilder.build().await.expect("it is new");
+        let entry = |number: u8| LogEntry {
+            position: LogPosition { index: number.into(), ..LogPosition::default() },
+            payload: match number % 3 {
+                0 => WalEntryPayload::Blank,
+                _ => WalEntryPayload::Normal(vec![number; 100_000].into()),
+            },
+        };
+        log.0.append((0..20).map(entry).collect(), Box::new(|| ())).await.expect("the log is open");
+        let waiting: Vec<_> = log.entries_stream(1..18).await.collect().await;
+        let bytes: usize = waiting.iter().flatten().map(|entry| split_entry(entry).2.len()).sum();
+        assert_eq!(bytes, 0);
+        let waiting = stream::iter(waiting).map_ok(|entry| (entry, None));
+        let applied: Vec<_> = log.with_commands(waiting).map_ok(|(entry, _)| entry).try_collect().await.unwrap();
+        assert_eq!(applied.len(), 17);
+        assert!(applied == log.try_get_log_entries(1..18).await.unwrap());
+    })
+    .await;
+}
+
 fn forward_to_leader(reason: ForwardReason) -> ForwardToLeader<OpenraftTypeConfig> {
     ForwardToLeader { leader_id: None, leader_node: None, reason }
 }
@@ -156,7 +181,7 @@ fn agreeable_follower(heard: &HeartbeatArrivals) -> PeerRequestHandler {
             if append.entries.is_empty() && append.leader_commit == append.prev_log_id {
                 heard.lock().unwrap().push((Instant::now(), incoming.group));
             }
-            encode_response(&AppendEntriesResponse::<OpenraftTypeConfig>::Success)
+            encode_response(&AppendResponse::Success)
         } else {
             let vote = decode_request::<VoteRequest<OpenraftTypeConfig>>(incoming.body).unwrap().1;
             encode_response(&VoteResponse::<OpenraftTypeConfig>::new(vote.vote, None, true))

@@ -44,7 +44,7 @@ async fn append_entries(shard: Shard, indexes: std::ops::Range<u64>, committed: 
         entries: indexes.map(blank).collect(),
         leader_commit: committed.map(position_at).map(to_raft_log_id),
     };
-    assert!(shard.raft().append_entries(request).await.unwrap().is_success());
+    assert!(shard.raft().append_entries(request).await.unwrap().is_ok());
 }
 
 /// Sends the snapshot at `index`, and returns the vote in the reply.

@@ -626,10 +626,11 @@ pub(crate) fn classify_write_error(error: &ClientWriteError<OpenraftTypeConfig>)
 }
 
 /// Membership errors are all raised before an entry is appended.
-fn classify_membership_error<CLID, NID>(error: &ChangeMembershipError<CLID, NID>) -> ProposalError
+fn classify_membership_error<CLID, NID, E>(error: &ChangeMembershipError<CLID, NID, E>) -> ProposalError
 where
     CLID: openraft::vote::RaftCommittedLeaderId,
     NID: openraft::NodeId,
+    E: openraft::errors::ErrorSource,
 {
     match error {
         ChangeMembershipError::InProgress(_)
@@ -637,6 +638,9 @@ where
         | ChangeMembershipError::LearnerNotFound(_)
         | ChangeMembershipError::UnsupportedMembershipTransition(_)
         | ChangeMembershipError::UncommittedLeaderLog(_)
-        | ChangeMembershipError::NodeMetadataChanged(_) => ProposalError::NotLeader,
+        | ChangeMembershipError::NodeMetadataChanged(_)
+        | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+        | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+        | ChangeMembershipError::UserDefined(_) => ProposalError::NotLeader,
     }
 }

@@ -3,7 +3,6 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, stream};
 use openraft::entry::EntryPayload;
-use openraft::raft::StreamAppendError;
 use steadfast_codec::limits::{APPEND_RESPONSE_TIMEOUT, COMMIT_HOLD};
 use steadfast_codec::types::{ClusterId, DirectoryId, LeaderTerm, LogPosition, NodeId, ShardId, Vote, WalSequence};
 use tokio::time::{Instant, sleep};
@@ -71,12 +70,11 @@ async fn link_to_follower(fabric: &SimNetwork, handle: PeerRequestHandler) -> Re
 }
 
 type TestAppendRequest = AppendEntriesRequest<OpenraftTypeConfig>;
-type TestAppendResponse = AppendEntriesResponse<OpenraftTypeConfig>;
 
 /// A follower that takes `delay` for each append and answers it by `response`.
 fn mock_follower(
     delay: Duration,
-    response: impl Fn(TestAppendRequest) -> TestAppendResponse + Send + Sync + 'static,
+    response: impl Fn(TestAppendRequest) -> AppendResponse + Send + Sync + 'static,
 ) -> PeerRequestHandler {
     let response = Arc::new(response);
     Arc::new(move |incoming| {
@@ -118,14 +116,14 @@ fn rpc_option() -> RPCOption {
 async fn stream_appends(
     route: &mut ReplicaLink,
     appends: Vec<TestAppendRequest>,
-) -> Vec<Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>> {
+) -> Vec<Result<AppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>> {
     route.stream_append(stream::iter(appends), rpc_option()).await.unwrap().collect().await
 }
 
 #[tokio::test(start_paused = true)]
 async fn appends_are_pipelined_and_answered_in_order() {
     with_seed(1, async {
-        let second = mock_follower(Duration::from_secs(1), |_| TestAppendResponse::Success);
+        let second = mock_follower(Duration::from_secs(1), |_| AppendResponse::Success);
         let mut route = link_to_follower(&SimNetwork::new(1), second).await;
         let before = Instant::now();
         let appends = (0..50).map(|index| append_request(index, Some(100))).collect();
@@ -142,7 +140,7 @@ async fn appends_are_pipelined_and_answered_in_order() {
 async fn appends_wait_when_the_send_queue_is_full() {
     with_seed(2, async {
         let fabric = SimNetwork::new(2);
-        let mut route = link_to_follower(&fabric, mock_follower(Duration::ZERO, |_| TestAppendResponse::Success)).await;
+        let mut route = link_to_follower(&fabric, mock_follower(Duration::ZERO, |_| AppendResponse::Success)).await;
         // Other streams have filled the connection.
         let peer = route.network.transport.peer(NodeId(2)).unwrap();
         let heartbeat = encode_request(FOLLOWER, &append_request(0, None));
@@ -159,14 +157,14 @@ async fn appends_wait_when_the_send_queue_is_full() {
 async fn append_stream_ends_at_the_first_failure() {
     with_seed(3, async {
         let response = |append: TestAppendRequest| match append.prev_log_id.map(|id| id.index) {
-            Some(7) => TestAppendResponse::Conflict,
-            _ => TestAppendResponse::Success,
+            Some(7) => AppendResponse::Conflict,
+            _ => AppendResponse::Success,
         };
         let mut route = link_to_follower(&SimNetwork::new(3), mock_follower(Duration::ZERO, response)).await;
         let appends = [0, 1, 2, 8, 9].map(|index| append_request(index, Some(1))).into();
         let responses = stream_appends(&mut route, appends).await;
         assert_eq!(responses.len(), 4);
-        assert!(matches!(&responses[3], Ok(Err(StreamAppendError::Conflict(at))) if *at == log_id_at(7)));
+        assert!(matches!(&responses[3], Ok(Err(AppendError::Conflict { log_id: at, .. })) if *at == log_id_at(7)));
     })
     .await;
 }
@@ -175,8 +173,8 @@ async fn append_stream_ends_at_the_first_failure() {
 async fn follower_that_loses_acknowledged_entries_is_reported() {
     with_seed(9, async {
         let response = |append: TestAppendRequest| match append.prev_log_id.map(|id| id.index) {
-            Some(2) => TestAppendResponse::Conflict,
-            _ => TestAppendResponse::Success,
+            Some(2) => AppendResponse::Conflict,
+            _ => AppendResponse::Success,
         };
         let mut route = link_to_follower(&SimNetwork::new(9), mock_follower(Duration::ZERO, response)).await;
         let condemned = Arc::new(Mutex::new(Vec::new()));
@@ -195,7 +193,7 @@ async fn follower_that_loses_acknowledged_entries_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn append_conflict_without_a_previous_entry_is_an_rpc_error() {
     with_seed(4, async {
-        let follower = mock_follower(Duration::ZERO, |_| TestAppendResponse::Conflict);
+        let follower = mock_follower(Duration::ZERO, |_| AppendResponse::Conflict);
         let mut route = link_to_follower(&SimNetwork::new(4), follower).await;
         let responses = stream_appends(&mut route, vec![append_request(0, None)]).await;
         assert!(matches!(&responses[..], [Err(RPCError::Unreachable(_))]));
@@ -206,7 +204,7 @@ async fn append_conflict_without_a_previous_entry_is_an_rpc_error() {
 #[tokio::test(start_paused = true)]
 async fn entry_appends_have_a_longer_timeout_than_heartbeats() {
     with_seed(5, async {
-        let never = mock_follower(Duration::from_secs(3600), |_| TestAppendResponse::Success);
+        let never = mock_follower(Duration::from_secs(3600), |_| AppendResponse::Success);
         let mut route = link_to_follower(&SimNetwork::new(5), never).await;
         let before = Instant::now();
         let heartbeat = stream_appends(&mut route, vec![append_request(1, None)]).await;
@@ -228,7 +226,7 @@ async fn record_arrivals(seed: u64, appends: &[(u64, TestAppendRequest)], ends_a
         let note = move |append: TestAppendRequest| {
             let commit = append.leader_commit.map_or(0, |id| id.index);
             list.lock().unwrap().push((append.entries.len(), commit, Instant::now()));
-            TestAppendResponse::Success
+            AppendResponse::Success
         };
         let fabric = SimNetwork::new(seed);
         let mut route = link_to_follower(&fabric, mock_follower(Duration::ZERO, note)).await;
@@ -298,7 +296,7 @@ async fn heartbeat_counts_as_acknowledged_only_by_its_own_response() {
             let delay_ms = if append.entries.is_empty() { 3_600_000 } else { 500 };
             Box::pin(async move {
                 sleep(Duration::from_millis(delay_ms)).await;
-                Ok(encode_response(&TestAppendResponse::Success))
+                Ok(encode_response(&AppendResponse::Success))
             })
         });
         let mut route = link_to_follower(&SimNetwork::new(10), handle).await;
@@ -328,10 +326,10 @@ async fn heartbeat_counts_as_acknowledged_only_by_its_own_response() {
 async fn higher_vote_response_is_not_an_acknowledgement() {
     with_seed(11, async {
         let above = to_raft_vote(Vote { term: LeaderTerm { number: 6, leader: FOLLOWER }, committed: true });
-        let refuse = mock_follower(Duration::ZERO, move |_| TestAppendResponse::HigherVote(above));
+        let refuse = mock_follower(Duration::ZERO, move |_| AppendResponse::HigherVote(above));
         let mut route = link_to_follower(&SimNetwork::new(11), refuse).await;
         let responses = stream_appends(&mut route, vec![append_request(1, None)]).await;
-        assert!(matches!(&responses[..], [Ok(Err(StreamAppendError::HigherVote(_)))]), "{responses:?}");
+        assert!(matches!(&responses[..], [Ok(Err(AppendError::HigherVote(_)))]), "{responses:?}");
         let vote = super::super::types::from_raft_vote(&leader_vote());
         assert_eq!(route.network.ack_times().newest_ack(FOLLOWER, vote), None);
     })
@@ -342,7 +340,7 @@ async fn higher_vote_response_is_not_an_acknowledgement() {
 async fn broken_connection_is_a_network_error_and_a_missing_one_unreachable() {
     with_seed(6, async {
         let fabric = SimNetwork::new(6);
-        let never = mock_follower(Duration::from_secs(3600), |_| TestAppendResponse::Success);
+        let never = mock_follower(Duration::from_secs(3600), |_| AppendResponse::Success);
         let mut route = link_to_follower(&fabric, never).await;
         let crash = async {
             sleep(Duration::from_millis(50)).await;
