@@ -1,36 +1,13 @@
 //! Clusters of real processes of the one binary, on real disks, under faults.
 //!
+//! Each module tests the subject that its first line names. These five are what they share:
+//!
 //! ```text
 //!   process      one node: started, signalled, killed, watched
 //!   harness      three of them as a cluster; some have the machine to themselves
 //!   http         a client that knows whether its request was sent
 //!   load         writers and readers, and the rules that every answer must keep
 //!   segments     the log's bytes on disk, found without the program's help
-//!   founding leaders stops directories input peers views pressure size tokens    what is done to them
-//!   membership   nodes come and go by the commands of operators
-//!   compat       the data of releases, and rolling upgrades from them
-//!   cases        ordinary requests and commands that once went wrong
-//!   clocks       wall clocks that are wrong
-//!   connections  clients that are slow, silent or gone
-//!   balancers    nginx and HAProxy in front of three nodes
-//!   refused      bad JSON, and what every route refuses
-//!   data         counting, transactions, many keys at once
-//!   bulk         exports and imports
-//!   memcached_import   imports from a real memcached
-//!   waits        reads that wait for a change, or for a replica
-//!   sessions     locks and fences over HTTP, and commands that run under them
-//!   jepsen       the harness that injects faults, from its command line
-//!   bench        the load generator, from its command line
-//!   redis        clients that speak the Redis protocol
-//!   memcached    its protocol, and imports from it
-//!   heavy        long commands, flushes and expiry beside other clients
-//!   channels     publish and subscribe
-//!   events       event streams over HTTP
-//!   client       the Rust client: routing, and its examples
-//!   near_cache   the Rust client's near cache
-//!   commands     CLI commands, also while a node is frozen
-//!   documents    every command that the documents show
-//!   dev          the same from `steadfast dev`, which starts and ends them itself
 //! ```
 //!
 //! `STEADFAST_TEST_ROUNDS` is how often leaders are killed (3 by default); all other counts follow from it. A failed
