@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use crate::access::Authenticator;
 use crate::access::audit::AuditLog;
 use crate::access::token_file::reload_token;
-use crate::config::{ServerFlags, ValidatedConfig};
+use crate::config::{PipelineOrder, ServerFlags, ValidatedConfig};
 use crate::diagnostics::DiagnosticsSource;
 use crate::http::{FILES_WANTED, HttpSharedState};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
@@ -178,7 +178,7 @@ async fn serve_node(
     if let Some((socket, number)) = memcached {
         let port =
             resp::RedisPortState::for_protocol(ClientProtocol::Memcached, &node, Arc::clone(&gate), number, settings);
-        let server = Arc::new(MemcachedPort(port.into()));
+        let server = Arc::new(MemcachedPort(configure_redis_port(port, &config, false).into()));
         ports.0.push(Arc::clone(&server.0));
         listeners.push(ClientListener::start(socket, server, tls.clone(), node.threads().clone()));
     }
@@ -214,6 +214,9 @@ fn configure_redis_port(
     is_plain: bool,
 ) -> resp::RedisPortState {
     port.splits_multi_key = config.redis_split_multi_key;
+    if config.pipeline_order == PipelineOrder::Shard {
+        port.order = PipelineOrder::Shard;
+    }
     port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
     if let Some(address) = config.redis_advertise.as_ref().filter(|_| is_plain) {
         port.start_sentinel(&config.sentinel_name, &address.0);

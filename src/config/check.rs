@@ -58,6 +58,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) redis_timeout: RedisTimeout,
     pub(crate) redis_split_multi_key: bool,
     pub(crate) redis_lease_reads: bool,
+    pub(crate) pipeline_order: PipelineOrder,
     pub(crate) correctness_probe: bool,
     /// Where clients reach this node.
     pub(crate) http_advertise: PeerAddress,
@@ -83,6 +84,15 @@ pub(crate) struct ValidatedConfig {
     /// How many threads serve shards and connections.
     pub(crate) threads: NonZeroUsize,
     pub(crate) settings: NodeTuning,
+}
+
+/// In which order a connection's commands take effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PipelineOrder {
+    /// As they were sent.
+    Connection,
+    /// As they were sent within each shard, and in any order across shards.
+    Shard,
 }
 
 /// How long a Redis command waits for its shard, and what its client sees then.
@@ -158,6 +168,11 @@ impl ConfigLayer {
             redis_timeout,
             redis_split_multi_key: self.redis_split_multi_key.unwrap_or(false),
             redis_lease_reads: self.redis_lease_reads.unwrap_or(false),
+            pipeline_order: if self.order_per_shard == Some(true) {
+                PipelineOrder::Shard
+            } else {
+                PipelineOrder::Connection
+            },
             correctness_probe: self.correctness_probe.unwrap_or(true),
             http_advertise,
             peer_advertise,

@@ -38,6 +38,7 @@ impl ValidatedConfig {
             ("redis_close_on_timeout", self.redis_timeout.closes_connection.to_string()),
             ("redis_split_multi_key", self.redis_split_multi_key.to_string()),
             ("redis_lease_reads", self.redis_lease_reads.to_string()),
+            ("order_per_shard", (self.pipeline_order == super::check::PipelineOrder::Shard).to_string()),
             ("heartbeat_ms", tuning.heartbeat.as_millis().to_string()),
             ("election_ms_min", tuning.election_min.as_millis().to_string()),
             ("election_ms_max", tuning.election_max.as_millis().to_string()),

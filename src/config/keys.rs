@@ -176,6 +176,12 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "true or false",
         "Redis connections [read by lease](redis.md#consistency): faster, but it relies on clocks",
     ),
+    setting_without_flag(
+        "order_per_shard",
+        "false",
+        "true or false",
+        "[pipelined](redis.md#pipelines) Redis and memcached commands keep their order only within a shard: faster, but a later one may take effect first",
+    ),
     setting_without_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
     setting_without_flag("election_ms_min", "400", "milliseconds", "minimum election timeout; at least 3 heartbeats"),
     setting_without_flag(

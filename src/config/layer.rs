@@ -28,8 +28,8 @@ STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the envi
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
 election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB),
 redis_timeout_ms (4000), redis_close_on_timeout (false), redis_split_multi_key (false),
-redis_lease_reads (false), idempotency_ttl_ms (600000), scrub_interval_ms (3600000),
-hold_upgrade (false), correctness_probe (true),
+redis_lease_reads (false), order_per_shard (false), idempotency_ttl_ms (600000),
+scrub_interval_ms (3600000), hold_upgrade (false), correctness_probe (true),
 key_bytes_max (64KiB), value_bytes_max (32MiB),
 request_bytes_max (64MiB), command_args_max (1048576), transaction_commands_max (100000).
 STEADFAST_LOG sets the log filter, such as info,openraft=debug.
@@ -170,6 +170,10 @@ pub(crate) struct ConfigLayer {
     #[arg(skip)]
     #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) redis_lease_reads: Option<bool>,
+    /// Whether pipelined commands keep their order only within a shard.
+    #[arg(skip)]
+    #[serde(default, deserialize_with = "deserialize_bool")]
+    pub(crate) order_per_shard: Option<bool>,
     /// Whether this node runs the correctness probe.
     #[arg(skip)]
     #[serde(default, deserialize_with = "deserialize_bool")]
@@ -285,6 +289,7 @@ impl ConfigLayer {
             redis_close_on_timeout: self.redis_close_on_timeout.or(below.redis_close_on_timeout),
             redis_split_multi_key: self.redis_split_multi_key.or(below.redis_split_multi_key),
             redis_lease_reads: self.redis_lease_reads.or(below.redis_lease_reads),
+            order_per_shard: self.order_per_shard.or(below.order_per_shard),
             correctness_probe: self.correctness_probe.or(below.correctness_probe),
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),

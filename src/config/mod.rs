@@ -12,7 +12,7 @@
 use std::ffi::OsString;
 
 pub(crate) use self::check::read_token_file;
-pub(crate) use self::check::{RedisTimeout, TlsSettings, ValidatedConfig};
+pub(crate) use self::check::{PipelineOrder, RedisTimeout, TlsSettings, ValidatedConfig};
 pub(crate) use self::error::ConfigError;
 pub(crate) use self::keys::unknown_variable_warnings;
 pub(crate) use self::layer::{ConfigLayer, HELP, ServerFlags};

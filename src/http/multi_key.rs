@@ -280,6 +280,7 @@ fn write_result_to_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option
             applied_item(status, &written.header, result)
         }
         WriteResult::Aborted { reason, .. } => problem_item(&kv::abort_problem(*reason, ends_in_ms)),
+        WriteResult::Undone(_) => unreachable!("only a batch is undone"),
         WriteResult::ConditionFailed { current } => {
             let detail = match current {
                 Some(current) => format!("the key has revision {current}"),

@@ -101,6 +101,7 @@ impl MemcachedSession {
             self.must_close |= is_fatal;
             recycle_list(&mut requests);
             self.recycle();
+            self.pipeline.end_doubt_if(|| wire.is_input_drained());
             wire.recycle_input();
             wire.memory.release_commands(0, 0);
             with_login_deadline(self.login_deadline, || wire.send_replies(0)).await?;

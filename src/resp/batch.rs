@@ -1,4 +1,4 @@
-//! Consecutive pipelined commands of one shard, sent to it in one request.
+//! Pipelined commands that are sent in one request: to their shard, or across shards as if to one.
 //!
 //! A batch of reads goes to the shard's readers. A batch that begins with a write goes into its log, with the reads
 //! between its writes. Calls in the log share one reply budget, so unless all replies are known to be short, the batch
@@ -10,7 +10,8 @@ use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::limit;
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use super::clients::RedisClientInfo;
@@ -29,7 +30,9 @@ pub(super) struct PipelinedCall {
     pub(super) writes: bool,
     pub(super) call: RedisCall,
     /// Further calls, if it has too many keys for one. They are atomic with the first.
-    overflow: Vec<RedisCall>,
+    pub(super) overflow: Vec<RedisCall>,
+    /// If it is a part of a [split](super::split) command, the position of the first part.
+    pub(super) part_of: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,9 +73,9 @@ pub(super) enum ShardBatchOutcome {
 }
 
 impl PipelinedCall {
-    pub(super) fn new(position: usize, call: RedisCall, overflow: Vec<RedisCall>) -> Self {
+    pub(super) fn new(position: usize, call: RedisCall) -> Self {
         let slot = call.slot().expect("it was checked to name a key");
-        Self { position, slot, writes: call.is_write(), call, overflow }
+        Self { position, slot, writes: call.is_write(), call, overflow: Vec::new(), part_of: None }
     }
 
     /// Returns its call, with the arguments of the further ones.
@@ -156,26 +159,23 @@ impl ShardBatch {
         let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let mut stages = None;
         let result = if shares_limits && !has_overflow {
-            Box::pin(node.run_calls_or_undo(calls.clone(), deadline)).await
+            Box::pin(node.run_calls_or_undo(calls.clone(), deadline)).await.map(replies_unless_undone)
         } else if has_overflow {
-            let outputs = Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await;
-            outputs.map(|outputs| outputs.expect("it watches no keys"))
+            Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await.map(replies_unless_undone)
         } else {
             node.run_calls(calls, consistency, deadline).await.map(|response| {
                 stages = response.stages;
-                response.body
+                Ok(response.body)
             })
         };
         let count = self.commands.len();
         let outcome = match result {
-            Ok(outputs) => match limit::find_abort_error(&outputs) {
-                None if has_overflow => ShardBatchOutcome::Replies(vec![ReplyMerge::Sum.merge(outputs)]),
-                None => ShardBatchOutcome::Replies(outputs),
-                Some(why) if has_overflow => ShardBatchOutcome::Replies(vec![why.into_rollback_cause().into()]),
-                // Each attempt may run a script until its time is up.
-                Some(_) if calls.iter().any(|it| it.as_script().is_some()) => ShardBatchOutcome::TooLarge(1),
-                Some(_) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
-            },
+            Ok(Ok(outputs)) if has_overflow => ShardBatchOutcome::Replies(vec![ReplyMerge::Sum.merge(outputs)]),
+            Ok(Ok(outputs)) => ShardBatchOutcome::Replies(outputs),
+            Ok(Err(why)) if has_overflow => ShardBatchOutcome::Replies(vec![why.into()]),
+            // Each attempt may run a script until its time is up.
+            Ok(Err(_)) if calls.iter().any(|it| it.as_script().is_some()) => ShardBatchOutcome::TooLarge(1),
+            Ok(Err(_)) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
             Err(error) if is_logged && 1 < count && is_acl_or_space_refusal(&error) => {
                 ShardBatchOutcome::TooLarge(count.div_ceil(4))
             }
@@ -199,6 +199,14 @@ impl ShardBatch {
         }
         self.commands.iter_mut().zip(calls.drain(..)).for_each(|(command, call)| command.call = call);
         outcome
+    }
+}
+
+fn replies_unless_undone(result: WriteResult) -> Result<Vec<RedisReply>, Failure> {
+    if let WriteResult::Undone(why) = result {
+        Err(why)
+    } else {
+        Ok(result.into_call_replies().expect("it watches no keys"))
     }
 }
 

@@ -75,6 +75,7 @@ where
             session.execute_pipeline(requests.drain(..), &mut pipeline, wire).await?;
             recycle_list(&mut requests);
             pipeline.recycle();
+            pipeline.end_doubt_if(|| parser.is_idle() && wire.is_input_drained());
             wire.recycle_input();
             wire.memory.release_commands(parser.held_bytes(), session.transaction.reserve_and_return_shortfall());
         }

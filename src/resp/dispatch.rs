@@ -26,7 +26,7 @@ use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, Connection
 use super::commands::{COMMANDS, add_modifier, is_memory_stats, memory_stats};
 use super::monitor;
 use super::parser::RespRequest;
-use super::pipeline::CommandPipeline;
+use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
 use super::pop;
 use super::publish::{PendingPublish, is_publish};
 use super::reply::is_definitely_not_applied;
@@ -97,17 +97,12 @@ impl RedisSession {
                 ClassifiedRedisCommand::Blocking(call, wait) => {
                     // Later commands wait too.
                     self.execute_queued_calls(pipeline, wire).await?;
-                    Box::pin(self.track_blocking(&call, wire)).await?;
-                    wire.send_if_large(0).await?;
-                    let mut reply = Box::pin(pop::execute_blocking(&call, wait, self, wire)).await?;
-                    wire.has_written |= call.is_write() && may_be_applied(&reply);
-                    NullArrays::All.mark(&mut reply);
-                    self.write_reply(&reply, wire);
+                    Box::pin(self.execute_blocking_call(&call, wait, pipeline, wire)).await?;
                 }
                 ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
                     self.execute_queued_calls(pipeline, wire).await?;
-                    Box::pin(self.execute_connection_commands(args, &mut requests, wire)).await?;
+                    Box::pin(self.execute_connection_commands(args, &mut requests, pipeline, wire)).await?;
                     if self.has_quit {
                         return Ok(());
                     }
@@ -118,6 +113,28 @@ impl RedisSession {
         if self.tracking.on.is_some() {
             Box::pin(self.finish_tracking(wire)).await;
         }
+        Ok(())
+    }
+
+    /// Executes a call that may block, and appends its reply.
+    async fn execute_blocking_call(
+        &mut self,
+        call: &RedisCall,
+        wait: BlockingSpec,
+        pipeline: &mut CommandPipeline,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        self.track_blocking(call, wire).await?;
+        wire.send_if_large(0).await?;
+        let mut reply = if pipeline.is_in_doubt() {
+            BEHIND_UNKNOWN_WRITE.into()
+        } else {
+            Box::pin(pop::execute_blocking(call, wait, self, wire)).await?
+        };
+        pipeline.note_reply(&reply, &self.port);
+        wire.has_written |= call.is_write() && may_be_applied(&reply);
+        NullArrays::All.mark(&mut reply);
+        self.write_reply(&reply, wire);
         Ok(())
     }
 
@@ -212,10 +229,16 @@ impl RedisSession {
         &mut self,
         first: Vec<Bytes>,
         requests: &mut Peekable<impl Iterator<Item = RespRequest>>,
+        pipeline: &mut CommandPipeline,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
+        if pipeline.is_in_doubt() && self.refuse_behind_unknown_write(&first, wire) {
+            return Ok(());
+        }
         if !is_publish(&first) || !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
-            return self.execute_connection_command(&first, wire).await;
+            let reply = self.execute_connection_command(&first, wire).await?;
+            pipeline.note_reply(&reply, &self.port);
+            return Ok(());
         }
         wire.send_if_large(0).await?;
         let started = Instant::now();
@@ -237,12 +260,26 @@ impl RedisSession {
         Ok(())
     }
 
-    /// Executes a command that the connection handles itself, and appends its reply.
+    /// Refuses a connection command if others could see its effect. Returns whether it has.
+    fn refuse_behind_unknown_write<S>(&mut self, args: &[Bytes], wire: &mut BufferedRedisConnection<S>) -> bool {
+        let Some(command) = COMMANDS.find_by_name(&args[0]) else { return false };
+        let is_refused = if self.transaction.is_open() {
+            command.has_flag(ConnectionCommandFlag::RunsTransaction) && self.transaction.discard().is_ok()
+        } else {
+            has_effects(command, args)
+        };
+        if is_refused {
+            self.write_reply(&BEHIND_UNKNOWN_WRITE.into(), wire);
+        }
+        is_refused
+    }
+
+    /// Executes a command that the connection handles itself, and appends and returns its reply.
     async fn execute_connection_command(
         &mut self,
         args: &[Bytes],
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
-    ) -> Result<(), RedisClientDisconnected> {
+    ) -> Result<RedisReply, RedisClientDisconnected> {
         let command = COMMANDS.find_by_name(&args[0]);
         wire.send_if_large(0).await?;
         let reply_bytes_max = command.map_or(0, |command| (command.with_reply_size_bound)(self));
@@ -256,8 +293,9 @@ impl RedisSession {
             COMMANDS.check_acl_for_command(self, args).and_then(|()| check_size(command, args, &self.port.node))
         {
             self.mark_transaction_failed(&args[0], &args[1..]);
-            self.write_reply(&why.into(), wire);
-            return Ok(());
+            let reply = why.into();
+            self.write_reply(&reply, wire);
+            return Ok(reply);
         }
         let runs_now =
             command.filter(|command| self.is_logged_in_and_not_in_multi() && command.accepts_arg_count(args));
@@ -267,11 +305,7 @@ impl RedisSession {
             RedisReply::Done
         } else {
             let executes = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
-            let changes = runs_now.is_some_and(|it| {
-                it.has_flag(ConnectionCommandFlag::Publishes)
-                    || it.has_flag(ConnectionCommandFlag::Changes)
-                    || it.audit_action(args).is_some()
-            });
+            let changes = runs_now.is_some_and(|it| has_effects(it, args));
             let reply = {
                 let receiver = self.tracking.receiver(self.protocol);
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
@@ -292,7 +326,7 @@ impl RedisSession {
         if let Some(name) = command.map(|it| it.name).or_else(|| Some(CommandSpec::by_name(&args[0])?.1.name)) {
             self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
         }
-        Ok(())
+        Ok(reply)
     }
 
     fn write_reply<S>(&self, reply: &RedisReply, wire: &mut BufferedRedisConnection<S>) {
@@ -496,6 +530,13 @@ fn shown_arg_count(args: &[Bytes], needs_login: bool) -> Option<usize> {
         }
         None => CommandSpec::by_name(&args[0]).map(|_| args.len()),
     }
+}
+
+/// Whether a connection command does something that other clients can see.
+fn has_effects(command: &ConnectionCommandSpec, args: &[Bytes]) -> bool {
+    command.has_flag(ConnectionCommandFlag::Publishes)
+        || command.has_flag(ConnectionCommandFlag::Changes)
+        || command.audit_action(args).is_some()
 }
 
 /// Whether a write with this reply was or may have been applied.

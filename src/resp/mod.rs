@@ -72,6 +72,7 @@ mod port;
 mod publish;
 mod recycle;
 mod reply;
+mod round;
 mod sentinel;
 mod session;
 mod slow_commands;

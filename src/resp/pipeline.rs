@@ -1,17 +1,18 @@
-//! Pipelined commands are executed in rounds: in each, every shard gets one [`ShardBatch`] of its next commands.
+//! Pipelined commands are executed in [rounds](super::round) of [`ShardBatch`]es, so that they take effect in the order
+//! sent (decision 23).
 //!
 //! ```text
 //!   GET a | SET b 1 | GET b | SET a 2 | GET a      round 1: GET a      2: SET b, GET b, SET a      3: GET a
 //! ```
 //!
-//! So the commands of one shard take effect in arrival order (decision 23), whatever keys they touch. There is no order
-//! across shards, except that a command for several runs after all before it, and before all after it.
+//! Each command has its own reply. If a shard is unavailable, the commands for the others still run. After a write of
+//! unknown outcome none does, because it could overtake that write.
 //!
 //! Replies of reads that exceed the budget ([`super::capacity`]) are dropped, and the reads are retried one by
 //! one. A read whose reply is too large to be held at all waits until every earlier reply is sent, and is then
 //! [streamed](super::stream).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use futures_util::future::join_all;
@@ -23,8 +24,9 @@ use steadfast_raft::service::cross_shard::CallPlacement;
 use steadfast_raft::service::large_replies::MgetItem;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::failure::Failure;
+use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::AsyncWrite;
+use tokio::time::Instant;
 
 use super::batch::{
     PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_acl_or_space_refusal,
@@ -34,9 +36,19 @@ use super::clients::RedisClientDisconnected;
 use super::port::RedisPortState;
 use super::recycle::recycle_list;
 use super::reply::{ReplyBuffer, RespVersion};
+use super::round::RoundPlanner;
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
 use super::wire::BufferedRedisConnection;
+use crate::config::PipelineOrder;
 use crate::listener::{MemoryReservation, SMALL_BYTES};
+
+/// The part of its timeout that a pipeline spends on finding out which shards can still serve.
+const PROBE_TIMEOUT_DIVISOR: u32 = 8;
+
+pub(super) const BEHIND_UNKNOWN_WRITE: Failure = Failure::from_static(
+    FailureKind::TryAgain,
+    "an earlier write of this pipeline has an unknown outcome, and this command could overtake it; it was not run",
+);
 
 /// Commands awaiting their replies, in order.
 #[derive(Debug)]
@@ -58,6 +70,10 @@ pub(crate) struct CommandPipeline {
     has_written: bool,
     /// The position of a read that must be streamed. No later command runs before it.
     large_read_at: Option<usize>,
+    /// Whether commands for different shards may share a batch: not once shard 0 was found unavailable.
+    may_gather: bool,
+    /// Whether a write has an unknown outcome, and its client cannot have seen that yet.
+    is_in_doubt: bool,
 }
 
 type ExecutedBatches = SmallVec<[(ShardBatch, ShardBatchOutcome); 1]>;
@@ -95,6 +111,8 @@ impl Default for CommandPipeline {
             writes_max: limits::BATCH_CALLS_MAX,
             has_written: false,
             large_read_at: None,
+            may_gather: true,
+            is_in_doubt: false,
         }
     }
 }
@@ -102,19 +120,33 @@ impl Default for CommandPipeline {
 impl CommandPipeline {
     /// Makes it as new, for a connection's next commands.
     pub(crate) fn recycle(&mut self) {
-        let Self { mut waiting, mut results, replies, mut lent_calls, .. } = std::mem::take(self);
+        let Self { mut waiting, mut results, replies, mut lent_calls, is_in_doubt, .. } = std::mem::take(self);
         let mut replies = Vec::from(replies);
         recycle_list(&mut waiting);
         recycle_list(&mut results);
         recycle_list(&mut replies);
         recycle_list(&mut lent_calls);
-        *self = Self { waiting, results, replies: replies.into(), lent_calls, ..Self::default() };
+        *self = Self { waiting, results, replies: replies.into(), lent_calls, is_in_doubt, ..Self::default() };
+    }
+
+    /// Notes the reply to a command that ran outside the rounds.
+    pub(super) fn note_reply(&mut self, reply: &RedisReply, port: &RedisPortState) {
+        self.is_in_doubt |= port.order == PipelineOrder::Connection && reply.failed_with(FailureKind::OutcomeUnknown);
+    }
+
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
+    /// Lets commands run again if `is_drained` finds that none has been sent without a look at the replies so far.
+    pub(crate) fn end_doubt_if(&mut self, is_drained: impl FnOnce() -> bool) {
+        self.is_in_doubt = self.is_in_doubt && !is_drained();
     }
 
     /// Adds a call that names keys.
     pub(crate) fn push_call(&mut self, call: RedisCall) {
         self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), call.null_arrays()));
-        self.enqueue(call, Vec::new());
+        self.enqueue(PipelinedCall::new(self.results.len(), call));
     }
 
     pub(super) fn push_reply(&mut self, output: RedisReply) {
@@ -126,13 +158,14 @@ impl CommandPipeline {
     pub(super) fn push_split(&mut self, CrossSlotSplitCommand { parts, merge }: CrossSlotSplitCommand) {
         let first = self.results.len();
         for mut calls in parts {
-            self.enqueue(calls.remove(0), calls);
+            let part = PipelinedCall::new(self.results.len(), calls.remove(0));
+            self.enqueue(PipelinedCall { overflow: calls, part_of: Some(first), ..part });
         }
         self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
     }
 
-    fn enqueue(&mut self, call: RedisCall, overflow: Vec<RedisCall>) {
-        self.waiting.push(PipelinedCall::new(self.results.len(), call, overflow));
+    fn enqueue(&mut self, command: PipelinedCall) {
+        self.waiting.push(command);
         self.results.push(None);
     }
 
@@ -199,6 +232,12 @@ impl CommandPipeline {
         sender: RespShardBatchExecutor<'_>,
         held: &mut ConnectionMemory,
     ) -> Result<(), ReplyBudgetExhausted> {
+        if self.is_in_doubt {
+            for command in std::mem::take(&mut self.waiting) {
+                self.set_result(command.position, BEHIND_UNKNOWN_WRITE.into());
+            }
+            return Ok(());
+        }
         let executed = match self.take_lone_command(port) {
             Some(mut batch) => {
                 let outcome = batch.execute(port, sender, &mut self.lent_calls).await;
@@ -215,7 +254,12 @@ impl CommandPipeline {
         };
         let is_partial = |(batch, outcome): &(ShardBatch, ShardBatchOutcome)| matches!(outcome, ShardBatchOutcome::Replies(outputs) if outputs.len() < batch.commands.len());
         let goes_on = executed.iter().any(is_partial);
-        self.store_results_or_requeue(executed, port, held)?;
+        let mut failed = Vec::new();
+        let stored = self.store_results_or_requeue(executed, &mut failed, held);
+        for (batch, error) in failed {
+            Box::pin(self.fail_batch(batch, &error, port)).await;
+        }
+        stored?;
         if goes_on {
             // The rest is asked for at once, so let others run. Only now: until here the replies were not counted.
             tokio::task::yield_now().await;
@@ -230,7 +274,7 @@ impl CommandPipeline {
         Some(ShardBatch::with_commands(shard, std::mem::take(&mut self.waiting)))
     }
 
-    /// Takes each shard's next commands.
+    /// Takes the commands of the next round.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
         let is_first_round = self.waiting.len() == self.results.len();
         let bounds =
@@ -239,23 +283,14 @@ impl CommandPipeline {
         let mut later = Vec::new();
         let ready =
             self.large_read_at.map_or(self.waiting.len(), |at| self.waiting.partition_point(|it| it.position < at));
-        let (ready, place) = (self.round_commands_max.min(ready), port.node.call_placement_fn());
-        let mut placements = self.waiting[..ready].iter().map(|it| place(&it.call, it.slot));
-        let shards: Vec<_> = match placements.next() {
-            Some(CallPlacement::Shard(first)) => {
-                let more = placements.map_while(|it| if let CallPlacement::Shard(it) = it { Some(it) } else { None });
-                [first].into_iter().chain(more).collect()
-            }
-            // Commands between two such go along, which costs less than a round for each.
-            Some(CallPlacement::SeveralShards) => {
-                let known =
-                    (1..limits::BATCH_CALLS_MAX).zip(placements).take_while(|it| it.1 != CallPlacement::Unknown);
-                let last = known.filter(|(_, it)| *it == CallPlacement::SeveralShards).last();
-                vec![Some(ShardId::META); last.map_or(1, |(at, _)| at + 1)]
-            }
-            Some(CallPlacement::Unknown) => vec![Some(ShardId::META)],
-            None => Vec::new(),
+        let (place, can_cross) = (port.node.call_placement_fn(), port.node.can_cross_shards());
+        let planner = RoundPlanner {
+            place: |command: &PipelinedCall| place(&command.call, command.slot),
+            order: port.order,
+            scripts_cross: can_cross,
+            may_gather: can_cross && self.may_gather,
         };
+        let shards = planner.destinations(&self.waiting[..self.round_commands_max.min(ready)]);
         for (command, shard) in self.waiting.drain(..shards.len()).zip(shards) {
             let at = batches.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {
                 batches.insert(at, ShardBatch::new(shard));
@@ -284,7 +319,7 @@ impl CommandPipeline {
     fn store_results_or_requeue(
         &mut self,
         executed: ExecutedBatches,
-        port: &RedisPortState,
+        failed: &mut Vec<(ShardBatch, RequestError)>,
         held: &mut ConnectionMemory,
     ) -> Result<(), ReplyBudgetExhausted> {
         let mut found = SmallVec::<[_; 1]>::new();
@@ -308,7 +343,7 @@ impl CommandPipeline {
                     self.writes_max = self.writes_max.min(commands_max);
                     self.requeue(batch.commands);
                 }
-                ShardBatchOutcome::Failed(error) => self.fail_batch(batch, &error, port),
+                ShardBatchOutcome::Failed(error) => failed.push((batch, error)),
             }
         }
         let outputs = || found.iter().flat_map(|(_, outputs)| outputs);
@@ -350,22 +385,38 @@ impl CommandPipeline {
         self.requeue(unanswered);
     }
 
-    /// Fails a batch's commands. If its shard is unavailable, so do the later ones: they would wait just as long in
-    /// vain, or overtake a write whose outcome is unknown.
-    fn fail_batch(&mut self, batch: ShardBatch, error: &RequestError, port: &RedisPortState) {
-        self.has_written |= batch.has_writes() && matches!(error, RequestError::Unknown(_));
-        for PipelinedCall { position, slot, writes, .. } in batch.commands {
+    /// Fails a batch's commands, and the later ones that would wait just as long in vain. If the batch was for several
+    /// shards, those of its commands that can do without the unavailable ones run after all.
+    async fn fail_batch(&mut self, batch: ShardBatch, error: &RequestError, port: &RedisPortState) {
+        let is_unknown = batch.has_writes() && matches!(error, RequestError::Unknown(_));
+        self.has_written |= is_unknown;
+        self.is_in_doubt |= is_unknown && port.order == PipelineOrder::Connection;
+        let is_outage = !is_acl_or_space_refusal(error) && !self.is_in_doubt;
+        let is_gathered = batch.shard == Some(ShardId::META);
+        let goes_on = !self.waiting.is_empty() || is_gathered && 1 < batch.commands.len();
+        let mut unavailable = BTreeSet::new();
+        if is_outage && !is_unknown && goes_on && (is_gathered || port.order == PipelineOrder::Connection) {
+            let deadline = Instant::now() + port.timeout.duration / PROBE_TIMEOUT_DIVISOR;
+            unavailable = port.node.unavailable_shards(deadline).await;
+        }
+        unavailable.extend(batch.shard.filter(|_| !is_gathered));
+        let place = port.node.call_placement_fn();
+        let is_hit = |command: &PipelinedCall| match place(&command.call, command.slot) {
+            CallPlacement::Shard(Some(shard)) => unavailable.contains(&shard),
+            CallPlacement::Shard(None) | CallPlacement::SeveralShards => true,
+        };
+        let loses_coordinator = self.may_gather && unavailable.contains(&ShardId::META);
+        self.may_gather &= !loses_coordinator;
+        // Without such a cause, running again would fail again.
+        let is_explained =
+            !is_gathered || !unavailable.is_empty() && (loses_coordinator || batch.commands.iter().any(is_hit));
+        let (failed, spared): (Vec<_>, Vec<_>) =
+            batch.commands.into_iter().partition(|command| !is_gathered || !is_explained || is_hit(command));
+        for PipelinedCall { position, slot, writes, .. } in failed {
             self.set_result(position, port.request_error_to_redis_error(error, Some(slot), writes).into());
         }
-        if is_acl_or_space_refusal(error) {
-            return;
-        }
-        let shard_of = port.node.slot_to_shard_fn();
-        let is_behind = |it: &mut PipelinedCall| {
-            batch.shard.is_none_or(|shard| shard == ShardId::META)
-                || shard_of(it.slot) == batch.shard
-                || port.crosses_shards(&it.call)
-        };
+        self.requeue(spared);
+        let is_behind = |command: &mut PipelinedCall| is_outage && (!is_explained || is_hit(command));
         for PipelinedCall { position, slot, .. } in self.waiting.extract_if(.., is_behind).collect::<Vec<_>>() {
             // Whatever the outcome of the earlier commands, these changed nothing.
             self.set_result(position, port.request_error_to_redis_error(error, Some(slot), false).into());

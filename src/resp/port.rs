@@ -26,7 +26,7 @@ use super::slow_commands::{SlowCommands, SlowlogSettings};
 use super::tracking::table::TrackingTable;
 use super::traffic::TrafficCounters;
 use crate::access::Authenticator;
-use crate::config::RedisTimeout;
+use crate::config::{PipelineOrder, RedisTimeout};
 use crate::listener::{ConnectionLimitPolicy, ConnectionTable};
 use crate::memory::ClientMemoryPools;
 use crate::slow_request::RequestTiming;
@@ -67,6 +67,7 @@ pub(crate) struct RedisPortState {
     pub(super) timeout: RedisTimeout,
     /// Whether `MSET` and the like are [split](super::split) although they could be atomic.
     pub(crate) splits_multi_key: bool,
+    pub(crate) order: PipelineOrder,
     /// How a new connection reads: linearizably, or by lease.
     pub(crate) consistency: ReadConsistency,
     pub(crate) began: Instant,
@@ -117,6 +118,8 @@ impl RedisPortState {
             capacity,
             timeout,
             splits_multi_key: false,
+            // Cluster clients spread a pipeline over the nodes themselves.
+            order: if cluster.is_some() { PipelineOrder::Shard } else { PipelineOrder::Connection },
             began: Instant::now(),
             consistency: ReadConsistency::Linearizable,
             counters: PerThreadCounters::new(node.threads().count()),

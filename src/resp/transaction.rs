@@ -12,9 +12,9 @@ use steadfast_raft::service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::limit;
 
 use super::parser::args_memory_bytes;
 use super::port::RedisPortState;
@@ -307,11 +307,11 @@ impl MultiState {
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
         match modified.as_ref().unwrap_or(node).exec_transaction(watched, calls, deadline).await {
-            Ok(Some(mut outputs)) => {
+            Ok(WriteResult::Undone(why)) => Err(why.to_execabort_error()),
+            Ok(result) => Ok(result.into_call_replies().map(|mut outputs| {
                 nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
-                limit::find_abort_error(&outputs).map_or(Ok(Some((outputs, deferred))), Err)
-            }
-            Ok(None) => Ok(None),
+                (outputs, deferred)
+            })),
             Err(error) => Err(port.request_error_to_redis_error(&error, slots.first().copied(), true)),
         }
     }

@@ -187,6 +187,16 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         }
     }
 
+    /// Whether all input that has arrived is parsed.
+    pub(crate) fn is_input_drained(&mut self) -> bool {
+        let Self { stream, input, .. } = self;
+        if input.is_empty() {
+            // The next read meets an error, or the end of input, again.
+            drop(read_via_shared_buffer(stream, |read| input.extend_from_slice(read)).now_or_never());
+        }
+        input.is_empty()
+    }
+
     /// Returns when a client that is waiting for a reply disconnects. Input is buffered meanwhile, up to the
     /// small-buffer limit; if a client sends more than that, its disconnect goes unnoticed.
     pub(super) async fn wait_for_disconnect(&mut self) -> RedisClientDisconnected {

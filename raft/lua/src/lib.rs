@@ -119,6 +119,8 @@ struct ScriptRunState {
     is_timed_out: Cell<bool>,
     /// The error of the first other limit that it exceeded.
     limit_error: RefCell<Option<Failure>>,
+    /// The failure of the call that ended it, if that was not caught. Unlike other errors it keeps its kind.
+    failed_call: RefCell<Option<Failure>>,
     /// The source and line of the error that ended it.
     error_location: RefCell<Option<(String, usize)>>,
     /// Whether replies use RESP3 types.
@@ -134,6 +136,7 @@ impl ScriptRunState {
         self.stage.replace(stage);
         self.is_timed_out.set(false);
         self.limit_error.take();
+        self.failed_call.take();
         self.is_resp3.set(false);
         self.json.take();
         self.budget.set(CpuTimeBudget::new(time));
@@ -236,6 +239,7 @@ impl LuaInterpreter {
             budget: Cell::new(CpuTimeBudget::new(Duration::ZERO)),
             is_timed_out: Cell::new(false),
             limit_error: RefCell::default(),
+            failed_call: RefCell::default(),
             error_location: RefCell::default(),
             is_resp3: Cell::new(false),
             rng: Cell::new(SeededRng::new(0)),
@@ -312,8 +316,8 @@ impl LuaInterpreter {
             Ok((_, None, why)) => {
                 // Lua calls no error handler for that one.
                 self.running.set_limit_error_if_oom(&why);
-                let why = why.as_string().map(mlua::LuaString::to_string_lossy);
-                Err(Failure::parse(&why.unwrap_or_default()))
+                let text = why.as_string().map(mlua::LuaString::to_string_lossy).unwrap_or_default();
+                Err(self.running.failed_call.take().unwrap_or_else(|| Failure::new(FailureKind::Raised, text)))
             }
             Err(error) => {
                 let (hash, why) = (sha1_hex(script.text), error_message(&error));
@@ -569,9 +573,13 @@ fn format_script_error(lua: &Lua, running: &ScriptRunState, why: &Value) -> mlua
     let err = |table: &Table| table.raw_get::<Option<mlua::LuaString>>("err").ok().flatten();
     let failure = match why {
         Value::Table(table) => {
-            err(table).map_or_else(|| "execution failure".into(), |it| Failure::parse(&it.to_string_lossy()))
+            let raised = |text: mlua::LuaString| Failure::new(FailureKind::Raised, text.to_string_lossy());
+            err(table).map_or_else(|| "execution failure".into(), raised)
         }
-        Value::Error(error) => lua_error_to_failure(error),
+        Value::Error(error) => {
+            running.failed_call.replace(as_failure(error).cloned());
+            as_failure(error).cloned().unwrap_or_else(|| error_message(error).into())
+        }
         Value::String(text) => match strip_prelude_location(&text.as_bytes()) {
             rest if rest.len() == text.as_bytes().len() => text.to_string_lossy().into(),
             // A function of Lua's own blames its caller, which wraps it.
@@ -584,9 +592,9 @@ fn format_script_error(lua: &Lua, running: &ScriptRunState, why: &Value) -> mlua
     Ok(text)
 }
 
-fn lua_error_to_failure(error: &Error) -> Failure {
+fn as_failure(error: &Error) -> Option<&Failure> {
     match error {
-        Error::CallbackError { cause, .. } => lua_error_to_failure(cause),
-        error => error.downcast_ref::<Failure>().cloned().unwrap_or_else(|| error_message(error).into()),
+        Error::CallbackError { cause, .. } => as_failure(cause),
+        error => error.downcast_ref(),
     }
 }

@@ -7,6 +7,7 @@ use steadfast_codec::types::ReleaseVersion;
 use steadfast_state::commands::number::format_float;
 use steadfast_state::entry::call::{DEPTH_MAX, RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::Failure;
+use steadfast_state::limit::SCRIPT_REPLY_TOO_LARGE;
 
 use super::ScriptRunState;
 
@@ -108,7 +109,7 @@ impl LuaToRedisReplyConverter<'_> {
 
     fn charge_bytes(&mut self, bytes: usize) -> Result<(), Failure> {
         let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left = left.ok_or_else(|| Failure::limit_exceeded("the answer of the script is too large"))?;
+        self.bytes_left = left.ok_or(SCRIPT_REPLY_TOO_LARGE)?;
         Ok(())
     }
 

@@ -209,17 +209,38 @@ impl Shard {
         deadline: Instant,
     ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
         let is_checked = !Mutant::FollowerRead.is_enabled() || self.is_leader();
-        let mut confirmed_at = if is_checked { self.linearizable_barrier(deadline).await? } else { None };
+        let confirmed_at = if is_checked { self.linearizable_barrier(deadline).await? } else { None };
+        let (header, body) = self.read_as_leader(query, confirmed_at, deadline).await?;
+        Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body))
+    }
+
+    /// Reads at the leader's time, which is `stamp` at first if that is known. What has expired by then is logged
+    /// before the read returns, so that it stays expired whoever reads next.
+    async fn read_as_leader<Q: ReadQuery>(
+        &self,
+        query: &Q,
+        mut stamp: Option<LogTime>,
+        deadline: Instant,
+    ) -> Result<(ResponseHeader, Q::Body), ShardReadError> {
         loop {
-            let stamp = confirmed_at.take();
+            let stamp = stamp.take();
             match self.look_up_unlocked(query, move |_| stamp.or_else(|| self.next_stamp()), deadline).await? {
                 Ok((header, body)) => {
                     self.record_hits_for_eviction(query, &body);
-                    return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));
+                    return Ok((header, body));
                 }
                 Err(due) => self.propose_tick_and_wait_until(due, deadline).await?,
             }
         }
+    }
+
+    /// Does the same for reads that ran on a copy at `time`: waits until the log has all that had expired by then.
+    pub(crate) async fn log_expiry_until(&self, time: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
+        let is_ahead_of_log = {
+            let state = &self.read_applied_state().state;
+            state.now() < time && state.next_deadline().is_some_and(|due| due <= time)
+        };
+        if is_ahead_of_log { self.propose_tick_and_wait_until(time, deadline).await } else { Ok(()) }
     }
 
     /// Reads under the lease alone. `None`: the lease does not hold.
@@ -230,8 +251,7 @@ impl Shard {
     ) -> Result<Option<ShardResponse<Q::Body>>, ShardReadError> {
         match tokio::time::timeout_at(deadline, self.inner.leases.request()).await {
             Ok(Ok(true)) => {
-                let (header, body) = self.read_local(query, deadline).await?;
-                self.record_hits_for_eviction(query, &body);
+                let (header, body) = self.read_as_leader(query, None, deadline).await?;
                 Ok(Some(ShardResponse::new(header, FreshnessGuarantee::Lease, body)))
             }
             Ok(Ok(false)) => Ok(None),
@@ -250,14 +270,18 @@ impl Shard {
         }
     }
 
-    /// Reads the local state as of its own time.
+    /// Reads the local state. Times are this replica's estimate of the present, but only the log makes anything expire.
     pub(super) async fn read_local<Q: ReadQuery>(
         &self,
         query: &Q,
         deadline: Instant,
     ) -> Result<(ResponseHeader, Q::Body), ShardReadError> {
-        let found = self.look_up_unlocked(query, |state| Some(state.now()), deadline).await?;
-        Ok(found.expect("what exists now is not due"))
+        let stamp = |state: &ShardStateMachine| {
+            let before_expiry = state.next_deadline().map_or(u64::MAX, |due| due.0.saturating_sub(1));
+            Some(self.time().estimate().map_or(state.now(), |now| LogTime(now.0.min(before_expiry))))
+        };
+        let found = self.look_up_unlocked(query, stamp, deadline).await?;
+        Ok(found.expect("nothing is due before the next deadline"))
     }
 
     /// Looks up, once its slots are not locked.

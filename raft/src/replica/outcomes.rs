@@ -59,11 +59,11 @@ impl WriteOutcomes {
         for TaggedCommand { position, tag, result } in tags {
             let reply = &replies[usize::from(*position)];
             let result = match (result, &reply.result) {
-                (TaggedResult::Precomputed(result), _) => Some(WriteResult::clone(result)),
-                (TaggedResult::TooLarge, _) => None,
+                (TaggedResult::Precomputed(result), found) if found.is_accepted() => Some(WriteResult::clone(result)),
+                (TaggedResult::TooLarge, found) if found.is_accepted() => None,
                 (TaggedResult::OfCommand, LogCommandResult::Write(result)) => Some(result.clone()),
                 // It was refused, and may be sent again.
-                (TaggedResult::OfCommand, _) => continue,
+                _ => continue,
             };
             self.insert(*tag, result.map(|result| (result, reply.applied, reply.log_time)), now);
         }
@@ -209,6 +209,21 @@ mod tests {
         apply(&mut outcomes, id(2, 0), 0, 1);
         apply(&mut outcomes, id(1, 1), 0, 1);
         assert_eq!([summary(&outcomes, 1), summary(&outcomes, 2)], ["FFFFF", "ANNNN"], "restarted");
+    }
+
+    #[test]
+    fn result_that_was_made_for_a_refused_entry_is_not_kept() {
+        let result = TaggedResult::Precomputed(WriteResult::executed([]).into());
+        let tagged = [TaggedCommand { position: 0, tag: WriteTag { id: id(1, 0), older_pending: 0 }, result }];
+        for (result, expected) in [
+            (LogCommandResult::Locked, "NNNNN"),
+            (LogCommandResult::TwoPhase { is_accepted: false }, "NNNNN"),
+            (LogCommandResult::TwoPhase { is_accepted: true }, "ANNNN"),
+        ] {
+            let mut outcomes = WriteOutcomes::default();
+            outcomes.record(&tagged, &[LogCommandReply { result, applied: Revision(0), log_time: LogTime(0) }]);
+            assert_eq!(summary(&outcomes, 1), expected);
+        }
     }
 
     #[test]

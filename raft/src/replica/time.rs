@@ -47,6 +47,11 @@ impl ShardClock {
         lock(&self.log_clock).advance_and_read_log_time(self.clock.boottime())
     }
 
+    /// Returns the same without committing this process to it.
+    pub(crate) fn estimate(&self) -> Option<LogTime> {
+        lock(&self.log_clock).clone().advance_and_read_log_time(self.clock.boottime())
+    }
+
     pub(crate) fn observe_applied(&self, stamp: LogTime) {
         lock(&self.log_clock).observe_applied(stamp, self.clock.boottime());
     }

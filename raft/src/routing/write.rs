@@ -183,7 +183,7 @@ impl RequestRouter {
         Ok(response)
     }
 
-    /// Gives scripts a brief run, and the full time only once they are known to end.
+    /// Gives scripts a brief run, and the full time only once they are known to end. One that meets a lock waits for it.
     async fn propose_write_with_scripts(
         &self,
         shard: &Shard,
@@ -191,15 +191,21 @@ impl RequestRouter {
         tag: Option<TermTag>,
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
-        let brief = request.clone().with_script_time(ScriptTimeLimit::Brief);
-        let response = self.write(shard, brief, tag, deadline).await?;
-        if !response.body.call_replies().next().is_some_and(|it| it.failed_with(FailureKind::Slow)) {
-            shard.count_reads_in_write_batch(request, &response.body);
-            return Ok(response);
+        let (mut script_time, mut has_met_lock) = (ScriptTimeLimit::Brief, false);
+        loop {
+            let mut attempt = request.clone().with_script_time(script_time.clone());
+            attempt.batch_options_mut().expect("scripts go in batches").has_met_lock = has_met_lock;
+            let response = self.write(shard, attempt, tag, deadline).await?;
+            if response.body.was_undone_by(FailureKind::Slow) {
+                let tried = shard.dry_run_to_find_slow_scripts(request, deadline).await;
+                script_time = tried.ok_or_else(|| overloaded_error(InflightLimitKind::Proposals))?;
+            } else if response.body.was_undone_by(FailureKind::Locked) {
+                has_met_lock = true;
+            } else {
+                shard.count_reads_in_write_batch(request, &response.body);
+                return Ok(response);
+            }
         }
-        let tried = shard.dry_run_to_find_slow_scripts(request, deadline).await;
-        let script_time = tried.ok_or_else(|| overloaded_error(InflightLimitKind::Proposals))?;
-        self.write(shard, request.clone().with_script_time(script_time), tag, deadline).await
     }
 
     async fn write(

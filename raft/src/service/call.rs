@@ -12,15 +12,17 @@ use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use tokio::time::Instant;
 
-use crate::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};
+use crate::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::routing::read::ReadRequest;
 use crate::routing::write::KeylessWriteRequest;
 use crate::service::Node;
+use crate::service::kv::LargeReply;
 use crate::sys::runtime;
 
 pub const CROSSSLOT: Failure =
@@ -62,9 +64,7 @@ impl Node {
         let release = release.unwrap_or(ReleaseVersion::LATEST);
         let request_limits = self.request_limits_at(release);
         let explain = |why: Failure| {
-            let settings = ["value_bytes_max", "request_bytes_max", "command_args_max"];
-            let names_setting = settings.iter().any(|it| why.message().contains(it));
-            if names_setting { why.with_suffix(self.request_limits_hint()) } else { why }
+            if why.kind() == FailureKind::Limit { why.with_suffix(self.request_limits_hint()) } else { why }
         };
         let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
         call.keys().try_for_each(|name| self.check_key_size(name))?;
@@ -122,8 +122,8 @@ impl Node {
         move |slot| table.shard_for_slot(slot)
     }
 
-    /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies,
-    /// and as many run as fit into one response, at least one.
+    /// Runs parsed calls atomically, leaving `calls` unchanged. If all are reads, `consistency` applies, and only the
+    /// first may run, at least one: as many as fit into one response and could be read at one instant.
     pub async fn run_calls(
         &self,
         calls: &mut Vec<RedisCall>,
@@ -163,7 +163,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
         let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
-        let response = self.write_calls(&mut batch, deadline).await;
+        let response = self.write(&mut batch, deadline).await;
         calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
         Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")))
     }
@@ -176,17 +176,24 @@ impl Node {
         Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
     }
 
-    /// Runs calls as `EXEC` does. `None`: a watched key has changed, even if it was changed back.
-    /// If a limit undid them, there is one reply for all: see [`steadfast_state::limit::find_abort_error`].
+    /// Runs calls as `EXEC` does: not at all if a watched key has changed, even if it was changed back. A limit
+    /// [undoes](WriteResult::Undone) them all.
     pub async fn exec_transaction(
         &self,
         watched: Vec<Condition>,
         calls: Vec<RedisCall>,
         deadline: Instant,
-    ) -> Result<Option<Vec<RedisReply>>, RequestError> {
-        let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
-        let mut batch = WriteRequest::batch(watched, calls, options);
-        Ok(self.write_calls(&mut batch, deadline).await?.body.into_call_replies())
+    ) -> Result<WriteResult, RequestError> {
+        Ok(self.write(transaction_of(watched, calls), deadline).await?.body)
+    }
+
+    /// Does the same within the ordinary limit on replies, for a caller that can send the calls one by one instead.
+    pub async fn run_calls_or_undo(
+        &self,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<WriteResult, RequestError> {
+        Ok(self.write_with(transaction_of(Vec::new(), calls), LargeReply::Refused, deadline).await?.body)
     }
 
     /// Returns the version of Redis that clients are told.
@@ -199,8 +206,8 @@ impl Node {
         ReleaseVersion::V0_3 <= self.cluster_release()
     }
 
-    /// Deletes the keys with `prefix` of one database, or else of all, in one step on each shard. While a node still
-    /// runs 0.2 it takes many, until no key is left or the deadline is near.
+    /// Deletes the keys with `prefix` of one database, or else of all, in one commit. While a node still runs 0.2
+    /// it takes many, until no key is left or the deadline is near.
     pub async fn delete_prefix(
         &self,
         db: Option<Database>,
@@ -210,7 +217,7 @@ impl Node {
         let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
         self.check_db_supported(db.unwrap_or_default(), deadline).await.map_err(DeletePrefixError::NotApplied)?;
-        let mut shards = self.all_or_locally_led_shards().map_err(refuse)?;
+        let mut shards = self.destinations_for_all_keys().map_err(refuse)?;
         let mut sum = DeletePrefixResult { deleted: 0, complete: true };
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
@@ -280,11 +287,13 @@ impl Node {
         let (mut sum, mut has_more) = (0, false);
         for output in self.run_on_shard(shard, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
-            let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = list[..] else {
-                unreachable!("it answers with two numbers")
-            };
-            sum += u64::try_from(deleted).unwrap_or(0);
-            has_more |= more != 0;
+            for of_shard in list.chunks(2) {
+                let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = *of_shard else {
+                    unreachable!("each shard answers with two numbers")
+                };
+                sum += u64::try_from(deleted).unwrap_or(0);
+                has_more |= more != 0;
+            }
         }
         Ok((sum, has_more))
     }
@@ -293,7 +302,7 @@ impl Node {
     pub async fn count_keys(&self, db: Database, deadline: Instant) -> Result<u64, RequestError> {
         self.check_db_supported(db, deadline).await?;
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-        let shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
+        let shards = self.destinations_for_all_keys().map_err(RequestError::NotApplied)?;
         self.authorize_all_keys(db, &DBSIZE)?;
         let counts =
             shards.into_iter().map(|it| self.run_on_shard(it, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline));
@@ -323,7 +332,13 @@ impl Node {
         Ok(None)
     }
 
-    /// Runs keyless calls atomically on one shard. It does not check permissions.
+    /// Returns where calls about all keys go: to shard 0, which runs them on all others at one instant, if it may.
+    fn destinations_for_all_keys(&self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let shards = self.all_or_locally_led_shards()?;
+        Ok(if 1 < shards.len() && self.allows_cross_slot() { vec![ShardId::META] } else { shards })
+    }
+
+    /// Runs keyless calls atomically on one shard, or through shard 0 on all. It does not check permissions.
     async fn run_on_shard(
         &self,
         shard: ShardId,
@@ -331,9 +346,16 @@ impl Node {
         deadline: Instant,
     ) -> Result<Vec<RedisReply>, RequestError> {
         let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
-        let request = KeylessWriteRequest { shard, request };
-        let response =
-            Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await?;
+        let response = if shard == ShardId::META {
+            Box::pin(self.write_across_shards(&request, deadline)).await?
+        } else {
+            let request = KeylessWriteRequest { shard, request };
+            Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await?
+        };
         Ok(response.body.into_call_replies().expect("it has no conditions"))
     }
+}
+
+fn transaction_of(watched: Vec<Condition>, calls: Vec<RedisCall>) -> WriteRequest {
+    WriteRequest::batch(watched, calls, BatchExecutionContext { is_transaction: true, ..Default::default() })
 }

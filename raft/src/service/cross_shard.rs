@@ -9,13 +9,14 @@
 //! ```
 //!
 //! If no version has changed, all values were current at the bar. So the first round needs no leader, and a replica
-//! here serves it. A read that keeps meeting writes goes to the coordinator after all.
+//! here serves it. Of several calls, those before the first whose shard has changed are answered. A single call that
+//! keeps meeting writes goes to the coordinator after all.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use steadfast_codec::types::{ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
@@ -23,7 +24,7 @@ use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::limit::{NEEDS_OTHER_SHARDS, REPLIES_TOO_LARGE};
+use steadfast_state::limit::REPLIES_TOO_LARGE;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -39,8 +40,8 @@ pub(super) const READ_ATTEMPTS_MAX: usize = 2;
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_millis(20);
 /// Each so many bytes of a request give it its timeout once more.
 const BYTES_PER_TIMEOUT: usize = 4 << 20;
-/// Most scripts of which a node remembers whether they cross shards.
-const KNOWN_SCRIPTS_MAX: usize = 10_000;
+/// Most scripts of which a node remembers that they have crossed shards.
+const CROSSING_SCRIPTS_MAX: usize = 10_000;
 
 /// Which shards a call needs, as far as that is known before it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,13 +50,11 @@ pub enum CallPlacement {
     Shard(Option<ShardId>),
     /// Its keys span shards, or it is a script that has needed other shards than that of its keys.
     SeveralShards,
-    /// It is a script that has not run here yet.
-    Unknown,
 }
 
-/// For the scripts that have run, by a hash of their source: whether they have ever needed other shards.
+/// The scripts that have ever needed other shards, by a hash of their source. No guarantee depends on it.
 #[derive(Debug, Default)]
-pub(crate) struct KnownScripts(Mutex<BTreeMap<u64, bool>>);
+pub(crate) struct CrossingScripts(Mutex<BTreeSet<u64>>);
 
 /// Read-only calls, split by shard.
 struct SplitReads {
@@ -65,19 +64,9 @@ struct SplitReads {
     merges: Vec<(Vec<usize>, ReplyMerge)>,
 }
 
-impl KnownScripts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, bool>> {
+impl CrossingScripts {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn record(&self, batch: &WriteRequest, has_crossed: bool) {
-        for hash in batch.calls().filter_map(script_hash) {
-            let mut known = self.lock();
-            if known.len() == KNOWN_SCRIPTS_MAX {
-                known.clear();
-            }
-            *known.entry(hash).or_default() |= has_crossed;
-        }
     }
 }
 
@@ -112,23 +101,31 @@ impl Node {
         self.inner.ctx.with_cluster_map(|map| map.shards().len() == 2)
     }
 
+    /// Whether calls for different shards can run together, so that any script may use several.
+    pub fn can_cross_shards(&self) -> bool {
+        self.allows_cross_slot() && !self.has_one_shard()
+    }
+
     /// Returns what places calls, as of now.
     pub fn call_placement_fn(&self) -> impl Fn(&RedisCall, Slot) -> CallPlacement {
-        let (table, may_cross) = (self.inner.ctx.routing_table(), self.allows_cross_slot() && !self.has_one_shard());
+        let (table, may_cross) = (self.inner.ctx.routing_table(), self.can_cross_shards());
         let owner_of = owners(Arc::clone(&table));
         move |call, slot| {
-            if may_cross && call.keys().nth(1).is_some() && call.only_shard(&owner_of).is_none() {
-                return CallPlacement::SeveralShards;
-            }
-            match script_hash(call)
-                .filter(|_| may_cross)
-                .map(|hash| self.inner.known_scripts.lock().get(&hash).copied())
-            {
-                None | Some(Some(false)) => CallPlacement::Shard(table.shard_for_slot(slot)),
-                Some(Some(true)) => CallPlacement::SeveralShards,
-                Some(None) => CallPlacement::Unknown,
+            let names_several = || call.keys().nth(1).is_some() && call.only_shard(&owner_of).is_none();
+            let has_crossed = || script_hash(call).is_some_and(|it| self.inner.crossing_scripts.lock().contains(&it));
+            if may_cross && (names_several() || has_crossed()) {
+                CallPlacement::SeveralShards
+            } else {
+                CallPlacement::Shard(table.shard_for_slot(slot))
             }
         }
+    }
+
+    /// Returns the shards, shard 0 among them, that cannot serve by the deadline.
+    pub async fn unavailable_shards(&self, deadline: Instant) -> BTreeSet<ShardId> {
+        let shards: Vec<_> = self.inner.ctx.with_cluster_map(|map| map.shards().keys().copied().collect());
+        let probes = join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await;
+        shards.into_iter().zip(probes).filter(|(_, probe)| probe.is_err()).map(|(shard, _)| shard).collect()
     }
 
     /// Whether these keys are on several shards, or the patterns of these calls may name keys that are.
@@ -144,20 +141,14 @@ impl Node {
             || calls.any(RedisCall::has_patterns_across_slots) && !self.has_one_shard()
     }
 
-    /// Runs a batch again across shards, if its response from one says that a script needs that.
-    pub(super) async fn reroute_scripts(
-        &self,
-        batch: &WriteRequest,
-        response: ShardResponse<WriteResult>,
-        deadline: Instant,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let has_crossed = response.body.call_replies().eq(&[NEEDS_OTHER_SHARDS.into()]);
-        self.inner.known_scripts.record(batch, has_crossed);
-        if !has_crossed {
-            return Ok(response);
-        }
+    /// Notes that a batch has begun on one shard, and that one of its scripts needs others.
+    pub(super) fn note_rerouted_scripts(&self, batch: &WriteRequest) {
         self.inner.router.coordinator.stats.rerouted_scripts.inc();
-        Box::pin(self.write_across_shards(batch, deadline)).await
+        let mut known = self.inner.crossing_scripts.lock();
+        if CROSSING_SCRIPTS_MAX <= known.len() {
+            known.clear();
+        }
+        known.extend(batch.calls().filter_map(script_hash));
     }
 
     pub(super) async fn write_across_shards(
@@ -173,50 +164,73 @@ impl Node {
         self.inner.router.write_across_shards(request, deadline + extra.min(limits::TIMEOUT_MAX)).await
     }
 
-    /// Runs as many read-only calls as fit into one response, at least one. `None`: the coordinator must run the first.
+    /// Runs the first read-only calls at one instant, at least one. `None`: the coordinator must run the first.
     pub(super) async fn read_across_shards(
         &self,
-        mut calls: &[RedisCall],
+        calls: &[RedisCall],
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<Option<ShardResponse<Vec<RedisReply>>>, RequestError> {
         self.check_release_0_3(deadline).await?;
-        let (stats, owner_of) = (&self.inner.router.coordinator.stats, owners(self.inner.ctx.routing_table()));
-        let Some(mut split) = SplitReads::new(calls, &owner_of) else { return Ok(None) };
+        let owner_of = owners(self.inner.ctx.routing_table());
+        let first_shard = calls[0].only_shard(&owner_of);
+        let on_first_shard =
+            calls.iter().take_while(|it| first_shard.is_some() && it.only_shard(&owner_of) == first_shard);
+        let on_first_shard = &calls[..on_first_shard.count()];
+        let Some(split) = SplitReads::new(calls, &owner_of) else { return Ok(None) };
+        let attempts = if on_first_shard.is_empty() { READ_ATTEMPTS_MAX } else { 1 };
+        match self.read_split(split, attempts, consistency, deadline).await? {
+            // Of the replies of several shards, only the values of an `MGET` can be streamed.
+            Some(read) if first_shard.is_none() && read.body[0].needs_paged_read() && calls[0].name() != "MGET" => {
+                Ok(None)
+            }
+            None if first_shard.is_some() => {
+                self.read_shard(on_first_shard.to_vec(), consistency, deadline).await.map(Some)
+            }
+            read => Ok(read),
+        }
+    }
+
+    /// Reads the values at hand, and then so often those of the leaders. `None`: the first call has always met a write.
+    async fn read_split(
+        &self,
+        mut split: SplitReads,
+        attempts: usize,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<Option<ShardResponse<Vec<RedisReply>>>, RequestError> {
+        let stats = &self.inner.router.coordinator.stats;
         stats.reads.inc();
         let is_stale = matches!(consistency, ReadConsistency::Stale { .. });
         let at_hand = (ReadConsistency::Stale { max_staleness: None, min_applied: None }, LOCAL_READ_TIMEOUT);
         let at_hand = (!is_stale).then(|| (at_hand.0, deadline.min(Instant::now() + at_hand.1)));
-        for (first_round, until) in at_hand.into_iter().chain([(consistency, deadline); READ_ATTEMPTS_MAX]) {
+        for (first_round, until) in at_hand.into_iter().chain(std::iter::repeat_n((consistency, deadline), attempts)) {
             let read = split.shards.iter().map(|(_, calls)| self.read_shard(calls.clone(), first_round, until));
             let mut found = match try_join_all(read).await {
                 Err(_) if first_round != consistency => continue,
                 found => found?,
             };
-            if found.iter().zip(&split.shards).any(|(response, (_, calls))| response.body.len() < calls.len()) {
-                if 1 < split.merges.len() {
-                    calls = &calls[..1];
-                    split = SplitReads::new(calls, &owner_of).expect("it was split before");
-                    continue;
-                }
-                try_join_all(
-                    found.iter_mut().zip(&split.shards).map(|(it, (_, calls))| self.read_rest(it, calls, deadline)),
-                )
-                .await?;
+            let answered = split.leading_calls(|shard, position| position < found[shard].body.len());
+            split.truncate(answered.max(1));
+            found.truncate(split.shards.len());
+            if answered == 0 {
+                let rests =
+                    found.iter_mut().zip(&split.shards).map(|(it, (_, calls))| self.read_rest(it, calls, deadline));
+                try_join_all(rests).await?;
             }
             if !is_stale && !Mutant::UnverifiedMultiRead.is_enabled() {
                 let versions: Vec<_> = split.shards.iter().map(|(_, calls)| calls[0].clone()).collect();
                 let versions = self.read_versions(&versions, consistency, deadline).await?;
-                if !versions.iter().zip(&found).all(|(now, before)| now.body[0] == before.body[0]) {
+                let current = split.leading_calls(|shard, _| versions[shard].body[0] == found[shard].body[0]);
+                // A replica that lags is no reason to answer few calls at a time.
+                if current == 0 || current < split.merges.len() && first_round != consistency {
                     stats.read_retries.inc();
                     continue;
                 }
+                split.truncate(current);
                 found.iter_mut().zip(versions).for_each(|(response, now)| response.guarantee = now.guarantee);
             }
-            let response = split.merge(found);
-            // Only the values of an `MGET` can be streamed.
-            let needs_log = response.body[0].needs_paged_read() && calls[0].name() != "MGET";
-            return Ok(Some(response).filter(|_| !needs_log));
+            return Ok(Some(split.merge(found)));
         }
         Ok(None)
     }
@@ -249,7 +263,7 @@ impl Node {
         calls: &[RedisCall],
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        while let rest @ [_, ..] = &calls[response.body.len()..] {
+        while let Some(rest @ [_, ..]) = calls.get(response.body.len()..) {
             if limits::REPLY_BYTES_MAX < response.body.iter().map(RedisReply::approx_bytes).sum() {
                 response.body.resize(calls.len(), REPLIES_TOO_LARGE.into());
             } else {
@@ -287,6 +301,27 @@ impl SplitReads {
         calls[0].args.extend(part.key_args().cloned());
         calls.push(part);
         index
+    }
+
+    /// Counts the calls up to the first with a part that fails the test, which gets its shard's index and its position
+    /// among that shard's calls.
+    fn leading_calls(&self, test: impl Fn(usize, usize) -> bool) -> usize {
+        let mut positions = vec![0; self.shards.len()];
+        let mut passes = |shard: &usize| {
+            positions[*shard] += 1;
+            test(*shard, positions[*shard])
+        };
+        self.merges.iter().take_while(|(shards, _)| shards.iter().all(&mut passes)).count()
+    }
+
+    /// Keeps the first calls and their shards. A version still covers the keys of the others.
+    fn truncate(&mut self, count: usize) {
+        self.merges.truncate(count);
+        let mut parts = vec![0; self.shards.len()];
+        self.merges.iter().flat_map(|(shards, _)| shards).for_each(|shard| parts[*shard] += 1);
+        self.shards.iter_mut().zip(&parts).for_each(|((_, calls), parts)| calls.truncate(1 + parts));
+        // Shards are listed in the order of their first use, so no index changes.
+        self.shards.retain(|(_, calls)| 1 < calls.len());
     }
 
     /// Returns the replies of the calls, from those of the shards. Its header names shard 0, as that of a write does.

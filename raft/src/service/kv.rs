@@ -1,12 +1,14 @@
 //! The two ways to keys: [`Node::write`], which every write of every protocol takes, and [`Node::get`].
 
 use std::borrow::BorrowMut;
+use std::time::Duration;
 
 use rand::RngExt as _;
 use steadfast_codec::types::{Database, Key, LeaderTerm, ReleaseVersion, ShardId};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands;
 use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage};
+use steadfast_state::entry::codec::untyped;
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Predicate, SingleTxnOrBatchMode, WriteRequest};
@@ -24,6 +26,18 @@ use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
 use crate::sys::runtime;
 use crate::transport::peer::PeerHandle;
+
+/// The first attempt may have used up the time, if the request had to be uploaded.
+const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// What becomes of a batch whose replies exceed [`limits::REPLY_BYTES_MAX`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LargeReply {
+    /// It runs again with a higher limit.
+    Allowed,
+    /// It stays undone, because its caller can send smaller batches.
+    Refused,
+}
 
 impl Node {
     pub async fn get(
@@ -43,14 +57,23 @@ impl Node {
     }
 
     /// Runs a request, which may be lent, on the shards of its keys. Of a batch's options, the caller sets only
-    /// `is_transaction`, and a higher limit on replies: the others are filled in here.
+    /// `is_transaction`: the others are filled in here.
     ///
     /// # Panics
     ///
     /// If it names no key.
-    pub async fn write(
+    pub fn write(
+        &self,
+        request: impl BorrowMut<WriteRequest>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<ShardResponse<WriteResult>, RequestError>> {
+        self.write_with(request, LargeReply::Allowed, deadline)
+    }
+
+    pub(super) async fn write_with(
         &self,
         mut request: impl BorrowMut<WriteRequest>,
+        large_reply: LargeReply,
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         let request: &mut WriteRequest = request.borrow_mut();
@@ -68,16 +91,12 @@ impl Node {
             rights.check_request(request)?;
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
-        let may_cross_shards = request.has_scripts()
-            && ReleaseVersion::V0_3 <= self.cluster_release()
-            && self.allows_cross_slot()
-            && !self.has_one_shard();
+        let may_cross_shards =
+            request.has_scripts() && ReleaseVersion::V0_3 <= self.cluster_release() && self.can_cross_shards();
         if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
-            let output_bytes_max = options.output_bytes_max;
             *options =
                 BatchExecutionContext { is_transaction, script_rights, may_cross_shards, ..self.new_batch_context() };
-            options.output_bytes_max = options.output_bytes_max.max(output_bytes_max);
             // The log would not have these, and a leader must not run scripts by other rules than it logs.
             if options.release < ReleaseVersion::V0_3 {
                 options.is_transaction = false;
@@ -90,16 +109,7 @@ impl Node {
         }
         let spans_shards =
             request.modifiers().needs_coordinator() || self.spans_shards(request.keys(), request.calls());
-        let mut response = if spans_shards {
-            Box::pin(self.write_across_shards(request, deadline)).await?
-        } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
-            self.send_write(request, deadline).await?
-        } else {
-            Box::pin(self.write_large(request, deadline)).await?
-        };
-        if may_cross_shards && !spans_shards {
-            response = Box::pin(self.reroute_scripts(request, response, deadline)).await?;
-        }
+        let mut response = self.send_until_final(request, spans_shards, large_reply, deadline).await?;
         if request.has_scripts() {
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
@@ -108,6 +118,41 @@ impl Node {
             self.restore_single_shard_response(request, &mut response);
         }
         Ok(response)
+    }
+
+    /// Sends a request, and again if it was [undone](WriteResult::Undone) for a reason that another attempt removes.
+    /// Each reason is acted on once.
+    async fn send_until_final(
+        &self,
+        request: &mut WriteRequest,
+        mut spans_shards: bool,
+        large_reply: LargeReply,
+        mut deadline: Instant,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        let mut large_reply_turn = None;
+        loop {
+            let mut response = if spans_shards {
+                Box::pin(self.write_across_shards(request, deadline)).await?
+            } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
+                self.send_write(request, deadline).await?
+            } else {
+                Box::pin(self.write_large(request, deadline)).await?
+            };
+            untyped::restore_undone(&mut response.body, request);
+            if response.body.was_undone_by(FailureKind::OtherShards) && !spans_shards {
+                self.note_rerouted_scripts(request);
+                spans_shards = true;
+            } else if response.body.was_undone_by(FailureKind::ReplyTooLarge)
+                && large_reply == LargeReply::Allowed
+                && large_reply_turn.is_none()
+                && ReleaseVersion::V0_3 <= self.cluster_release()
+            {
+                deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
+                large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
+            } else {
+                return Ok(response);
+            }
+        }
     }
 
     /// Makes the response to a single command, which only its modifiers took across shards, that of its key's shard.

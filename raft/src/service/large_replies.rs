@@ -13,17 +13,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Database, ReleaseVersion, ShardId, Slot};
+use steadfast_codec::types::{Database, ShardId, Slot};
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::reply::WriteResult;
-use steadfast_state::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::CommandPermission;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Node;
@@ -34,8 +33,6 @@ use crate::replica::read::paged::PagedQuery;
 
 /// Most writes of a node that run with the higher limit at the same time.
 const LARGE_WRITES_MAX: usize = 2;
-/// The first attempt may have used up the time, if the request had to be uploaded.
-const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
 /// Pause between checks whether clients have read enough.
 const UNREAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -88,28 +85,13 @@ impl Node {
         Arc::clone(&self.inner.large_replies.unread_bytes)
     }
 
-    /// Writes a batch, and again with a higher limit if its reply was too large.
-    pub(super) async fn write_calls(
+    /// Waits for a turn, and raises the limit on a batch's replies. The turn must be held while the batch runs.
+    pub(super) async fn allow_large_reply(
         &self,
         batch: &mut WriteRequest,
         deadline: Instant,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let response = self.write(&mut *batch, deadline).await?;
-        // Only then has the failure left everything unchanged.
-        let is_atomic = batch.commands.len() == 1 || batch.batch_options().is_some_and(|it| it.is_transaction);
-        let is_too_large = is_atomic && response.body.call_replies().next().is_some_and(RedisReply::is_too_large);
-        if !is_too_large || self.cluster_release() < ReleaseVersion::V0_3 {
-            return Ok(response);
-        }
-        Box::pin(self.write_with_large_reply(batch, deadline)).await
-    }
-
-    async fn write_with_large_reply(
-        &self,
-        batch: &mut WriteRequest,
-        deadline: Instant,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        let (turns, deadline) = (&self.inner.large_replies, deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN));
+    ) -> Result<SemaphorePermit<'_>, RequestError> {
+        let turns = &self.inner.large_replies;
         let turn = timeout_at(deadline, async {
             let turn = turns.writes.acquire().await.expect("it is never closed");
             while limits::LARGE_REPLY_BYTES_MAX / 2 < turns.unread_bytes.load(Relaxed) {
@@ -117,28 +99,15 @@ impl Node {
             }
             turn
         });
-        let overloaded =
-            RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::LargeReplies });
-        let _turn = turn.await.or(Err(overloaded))?;
-        if let SingleTxnOrBatchMode::Batch(options) = &mut batch.mode {
+        let overloaded = RequestRefusal::Overloaded { bound: InflightLimitKind::LargeReplies };
+        let turn = turn.await.or(Err(RequestError::NotApplied(overloaded)))?;
+        if let Some(options) = batch.batch_options_mut() {
             // Whatever could be pushed can be popped.
             let bytes_max =
                 limits::LARGE_REPLY_BYTES_MAX.max(self.request_limits().value_bytes_max + limits::REPLY_BYTES_MAX);
             options.output_bytes_max = u32::try_from(bytes_max).expect("some MiB");
         }
-        self.write(batch, deadline).await
-    }
-
-    /// Runs calls as [`Node::exec_transaction`] does, but within the ordinary limit on replies: for a caller that can
-    /// send them one by one instead.
-    pub async fn run_calls_or_undo(
-        &self,
-        calls: Vec<RedisCall>,
-        deadline: Instant,
-    ) -> Result<Vec<RedisReply>, RequestError> {
-        let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
-        let response = self.write(WriteRequest::batch(Vec::new(), calls, options), deadline).await?;
-        Ok(response.body.into_call_replies().expect("it has no conditions"))
+        Ok(turn)
     }
 
     /// Runs a read whose reply [was too large](RedisReply::is_too_large).

@@ -189,7 +189,7 @@ impl NodeInner {
             membership,
             feed,
             scripts: ScriptCache::default(),
-            known_scripts: Default::default(),
+            crossing_scripts: Default::default(),
             views: CollectionViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyTurns::default(),
             probe: Default::default(),

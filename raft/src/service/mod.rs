@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use steadfast_codec::types::ClusterId;
 use tokio::sync::Semaphore;
 
-use self::cross_shard::KnownScripts;
+use self::cross_shard::CrossingScripts;
 use self::inspect::InspectionHandler;
 use self::large_replies::LargeReplyTurns;
 use self::lifecycle::WalWriterHandle;
@@ -79,7 +79,7 @@ pub(crate) struct NodeInner {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) channels: PubSubBroker,
     pub(crate) scripts: ScriptCache,
-    pub(crate) known_scripts: KnownScripts,
+    pub(crate) crossing_scripts: CrossingScripts,
     pub(crate) views: CollectionViewStore,
     pub(crate) large_replies: LargeReplyTurns,
     pub(crate) probe: Probe,

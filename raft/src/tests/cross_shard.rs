@@ -31,7 +31,12 @@ async fn call(host: &SimHost, words: &[&str]) -> Result<RedisReply, RequestError
 /// Increments keys in a transaction, and returns the sums.
 async fn count(host: &SimHost, keys: &[&str]) -> Result<Vec<RedisReply>, RequestError> {
     let calls = keys.iter().map(|key| parse(host, &["INCR", key])).collect();
-    Ok(host.node.exec_transaction(Vec::new(), calls, Instant::now() + TIMEOUT).await?.expect("nothing is watched"))
+    Ok(host
+        .node
+        .exec_transaction(Vec::new(), calls, Instant::now() + TIMEOUT)
+        .await?
+        .into_call_replies()
+        .expect("nothing is watched"))
 }
 
 /// Bootstraps six shards, and returns a key of each.

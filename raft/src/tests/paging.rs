@@ -247,7 +247,11 @@ fn large_replies_reach_leaders_followers_and_nodes_without_a_replica() {
         let whole = vec![RedisReply::Bytes(value); 90];
         for SimHost { node, .. } in &hosts {
             let mget = node.parse_call(Database::ZERO, b"MGET", vec![QUEUE; 90]).unwrap();
-            let logged = node.exec_transaction(Vec::new(), vec![mget.clone()], test_deadline()).await.unwrap();
+            let logged = node
+                .exec_transaction(Vec::new(), vec![mget.clone()], test_deadline())
+                .await
+                .unwrap()
+                .into_call_replies();
             assert!(logged == Some(vec![RedisReply::List(whole.clone())]));
             let opened = node.stream_reply(mget, ReadConsistency::Linearizable, test_deadline()).await.unwrap();
             assert_eq!(node.inner.views.view_count() == 1, node.inner.replicas.get(SHARD).is_some());

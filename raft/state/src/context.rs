@@ -174,8 +174,7 @@ impl ReplyBudget {
 
     pub(crate) fn charge_bytes(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
         let bytes = if self.counts_memory { bytes.min(COPIED_BYTES_MAX) + PART_MEMORY_BYTES } else { bytes };
-        let too_large = || Failure::limit_exceeded(format!("the answer would be too large; {instead}"));
-        self.left = self.left.checked_sub(bytes).ok_or_else(too_large)?;
+        self.left = self.left.checked_sub(bytes).ok_or_else(|| Failure::reply_too_large(instead))?;
         self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::TOO_MANY_VISITS)?;
         Ok(())
     }

@@ -1,13 +1,14 @@
 //! Why a command failed.
 //!
-//! Code decides by the [`FailureKind`]; the message is for people. Replies and frames carry both as one text, a Redis
-//! error, which [`Failure::parse`] alone takes apart again.
+//! Code decides by the [`FailureKind`]; the message is for people. A reply carries both as one text, a Redis error,
+//! which [`Failure::parse`] takes apart again. Only our own errors are parsed, and only their beginnings count: what a
+//! script raises keeps the kind [`FailureKind::Raised`], whatever it says.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use steadfast_codec::types::{KeyError, ValueTooLong};
+use steadfast_codec::types::{KeyError, ReleaseVersion, ValueTooLong};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
 
 macro_rules! kinds {
@@ -47,10 +48,10 @@ kinds! {
     ClusterDown = "CLUSTERDOWN ",
     /// The node is not ready yet.
     Loading = "LOADING ",
-    /// Its message begins with its own code, which only clients act on, such as `NOSCRIPT` or one of a script.
+    /// Its message begins with its own code, which only clients act on, such as `NOSCRIPT`.
     Custom = "",
 
-    // No text is parsed as one of these: only the node that raises them acts on them, and no script can forge them.
+    // No prefix is parsed as one of these.
 
     /// There are too few arguments, or too many.
     WrongArity = "ERR ",
@@ -66,6 +67,17 @@ kinds! {
     Busy = "BUSY ",
     /// A script needs more than a brief run. Clients never see it.
     Slow = "SLOW ",
+
+    // Release 0.3 does not know these: see `Failure::for_release`.
+
+    /// The limit on the size of a reply, which is higher for a read in pages, or a write that has waited for its turn.
+    ReplyTooLarge = "ERR ",
+    /// A script has raised it. Its message is its whole text.
+    Raised = "",
+    /// A script needs keys of other shards. Clients never see it.
+    OtherShards = "CROSSSLOT ",
+    /// A script needs keys that a commit across shards has locked. Clients never see it.
+    Locked = "LOCKED ",
 }
 
 impl FailureKind {
@@ -80,8 +92,8 @@ impl FailureKind {
     /// mistakes, but not of commands that work in Redis: `LRANGE` and `DEL` in one transaction must not delete what was
     /// not returned.
     pub(crate) fn is_limit(self) -> bool {
-        use FailureKind::{Busy, Limit, OutOfMemory, ScriptTimeout, TooManyVisits};
-        matches!(self, Limit | TooManyVisits | ScriptTimeout | Busy | OutOfMemory)
+        use FailureKind::{Busy, Limit, OutOfMemory, ReplyTooLarge, ScriptTimeout, TooManyVisits};
+        matches!(self, Limit | ReplyTooLarge | TooManyVisits | ScriptTimeout | Busy | OutOfMemory)
     }
 }
 
@@ -117,11 +129,30 @@ impl Failure {
         Self::from_static(FailureKind::Custom, code_and_message)
     }
 
-    /// Gives a kind to an error that arrives as text: from a peer, or from Lua. It displays as the same text.
+    /// Makes a [`FailureKind::ReplyTooLarge`] that says what to do `instead`.
+    pub fn reply_too_large(instead: &str) -> Self {
+        Self::new(FailureKind::ReplyTooLarge, format!("the answer would be too large; {instead}"))
+    }
+
+    /// Gives a kind to one of our own errors by the code that it begins with. It displays as the same text.
     pub fn parse(text: &str) -> Self {
         let split = |(kind, prefix): &(FailureKind, &str)| Some((*kind, text.strip_prefix(prefix)?));
         let (kind, message) = PREFIXES.iter().find_map(split).expect("one prefix is empty");
         Self::new(kind, message.to_owned())
+    }
+
+    /// Gives back its kind to a limit that has travelled as text. None of our messages begins with a user's words.
+    pub(crate) fn with_kind_of_limit(self) -> Self {
+        const BEGINNINGS: [(&str, FailureKind); 5] = [
+            ("the answer would be too large", FailureKind::ReplyTooLarge),
+            ("the answers are too large together", FailureKind::ReplyTooLarge),
+            ("the values are too large together", FailureKind::ReplyTooLarge),
+            ("the answer of the script is too large", FailureKind::ReplyTooLarge),
+            ("this command would look at too many items at once", FailureKind::TooManyVisits),
+        ];
+        let is_plain = matches!(self.kind, FailureKind::Generic | FailureKind::Limit);
+        let limit = BEGINNINGS.into_iter().find(|(beginning, _)| is_plain && self.message.starts_with(beginning));
+        Self { kind: limit.map_or(self.kind, |(_, kind)| kind), ..self }
     }
 
     pub fn kind(&self) -> FailureKind {
@@ -143,17 +174,18 @@ impl Failure {
         Self::new(self.kind, self.message.into_owned() + more)
     }
 
+    /// Returns it with a kind that nodes of this release can decode, and the same text.
+    pub(crate) fn for_release(self, release: ReleaseVersion) -> Self {
+        let renamed = [(FailureKind::ReplyTooLarge, FailureKind::Limit), (FailureKind::Raised, FailureKind::Custom)];
+        let earlier = renamed.into_iter().find(|(kind, _)| *kind == self.kind && release < ReleaseVersion::V0_4);
+        Self { kind: earlier.map_or(self.kind, |(_, kind)| kind), ..self }
+    }
+
     /// Returns the error of the transaction that this limit undoes.
-    pub(crate) fn to_execabort_error(&self) -> Self {
+    pub fn to_execabort_error(&self) -> Self {
         let is_plain = self.kind.prefix() == FailureKind::Generic.prefix();
         let cause = if is_plain { self.message.clone() } else { self.to_string().into() };
         Self::new(FailureKind::RolledBack, cause)
-    }
-
-    /// Returns the limit that caused this [`FailureKind::RolledBack`].
-    pub fn into_rollback_cause(self) -> Self {
-        let cause = Self::parse(&self.message);
-        if cause.kind == FailureKind::OutOfMemory { cause } else { Self::limit_exceeded(self.message) }
     }
 }
 
@@ -165,7 +197,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// With its exact kind, for a coordinator that runs calls on other nodes. Kinds are therefore only ever appended.
+/// With its exact kind. Kinds are therefore only ever appended.
 impl Encode for Failure {
     fn put(&self, out: &mut impl ByteSink) {
         (self.kind as u8).put(out);
@@ -236,9 +268,7 @@ mod tests {
         let start = "EXECABORT Transaction discarded, nothing was changed:";
         let full = Failure::new(FailureKind::OutOfMemory, "full");
         for (cause, end) in [(Failure::limit_exceeded("long"), "long"), (full, "OOM command not allowed: full")] {
-            let text = cause.to_execabort_error().to_string();
-            assert_eq!(text, format!("{start} {end}"));
-            assert_eq!(Failure::parse(&text).into_rollback_cause(), cause);
+            assert_eq!(cause.to_execabort_error().to_string(), format!("{start} {end}"));
         }
     }
 }

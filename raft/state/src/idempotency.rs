@@ -7,15 +7,16 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, limits};
 
 use crate::entry::call::RedisReply;
-use crate::entry::codec::AnyWriteResult;
+use crate::entry::codec::{AnyWriteResult, untyped};
 use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
 use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use crate::entry::request::WriteRequest;
-use crate::limit::{NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS, NO_SCRIPT};
+use crate::failure::FailureKind;
+use crate::limit::NO_SCRIPT;
 use crate::values::sequence::{ItemSequence, SequenceIter};
 
 const RECORD: u8 = 1;
@@ -115,18 +116,18 @@ impl IdempotencyRecord {
 }
 
 fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
-    // The node sends these again, with more room or time, or to a coordinator.
-    let is_retried = |reply: &RedisReply| {
-        reply.is_too_large() || reply.failure().is_some_and(|it| [NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS].contains(it))
-    };
+    use FailureKind::{Locked, OtherShards, ReplyTooLarge, Slow};
     match result {
+        // The node sends these again.
+        WriteResult::Undone(why) => !matches!(why.kind(), ReplyTooLarge | Slow | OtherShards | Locked),
         WriteResult::Aborted { reason, .. } => !matches!(reason, AbortReason::Session(_)),
         // A client whose watched keys have changed reads them and tries again.
         WriteResult::ConditionFailed { .. } => request.batch_options().is_none(),
         WriteResult::Executed { .. } => {
             // A client then loads the script, and repeats the request.
             let lacks_script = result.call_replies().any(|reply| reply.failure() == Some(&NO_SCRIPT));
-            !lacks_script && !result.call_replies().next().is_some_and(is_retried)
+            let is_untyped = request.batch_options().is_some_and(|batch| batch.release < ReleaseVersion::V0_4);
+            !(lacks_script || is_untyped && result.call_replies().next().is_some_and(untyped::is_left_unrecorded))
         }
     }
 }

@@ -14,51 +14,40 @@ pub(crate) const TOO_MANY_VISITS: Failure = Failure::from_static(
 );
 /// A read found a string that is too long to be returned at once.
 pub(crate) const STRING_REPLY_TOO_LARGE: Failure =
-    Failure::from_static(FailureKind::Limit, "the answer would be too large; read it in parts with GETRANGE");
-pub const REPLIES_TOO_LARGE: Failure =
-    Failure::from_static(FailureKind::Limit, "the answers are too large together; this command was not carried out");
+    Failure::from_static(FailureKind::ReplyTooLarge, "the answer would be too large; read it in parts with GETRANGE");
+pub const REPLIES_TOO_LARGE: Failure = Failure::from_static(
+    FailureKind::ReplyTooLarge,
+    "the answers are too large together; this command was not carried out",
+);
+pub(crate) const VALUES_TOO_LARGE: Failure =
+    Failure::from_static(FailureKind::ReplyTooLarge, "the values are too large together");
+pub const SCRIPT_REPLY_TOO_LARGE: Failure =
+    Failure::from_static(FailureKind::ReplyTooLarge, "the answer of the script is too large");
 
-/// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
 pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the script needs more time");
-/// The only reply of a batch with a script that needs keys of other shards, or locked ones. Clients never see it.
-pub const NEEDS_OTHER_SHARDS: Failure = Failure::from_static(FailureKind::CrossSlot, "the script needs other shards");
+pub(crate) const NEEDS_OTHER_SHARDS: Failure =
+    Failure::from_static(FailureKind::OtherShards, "the script needs other shards");
+pub(crate) const NEEDS_LOCKED_KEYS: Failure = Failure::from_static(FailureKind::Locked, "the script needs locked keys");
 
 /// Redis's error for an unknown script hash. Clients then send the source.
 pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
 
-/// What the errors about the size of a reply say, in every release. Their kind does not travel between nodes.
-const TOO_LARGE_PHRASES: [&str; 3] =
-    ["the answer would be too large", "are too large together", "the answer of the script is too large"];
 /// A payload of `RESTORE` has an item that is too large, or is malformed.
 pub(crate) const BAD_RESTORE_PAYLOAD: Failure = Failure::from_static(FailureKind::Limit, "Bad data format");
 
 impl RedisReply {
-    /// Whether a command or its transaction changed nothing, because its reply would have exceeded the limit.
+    /// Whether a command changed nothing, because its reply would have exceeded the limit.
     pub fn is_too_large(&self) -> bool {
-        self.failure().is_some_and(|failure| {
-            matches!(failure.kind(), FailureKind::Limit | FailureKind::Generic | FailureKind::RolledBack)
-                && TOO_LARGE_PHRASES.iter().any(|phrase| failure.message().contains(phrase))
-        })
+        self.failed_with(FailureKind::ReplyTooLarge)
     }
 
     /// Whether a read exceeded a limit that is higher for a [paged](crate::commands::paged) one.
     pub fn needs_paged_read(&self) -> bool {
-        self.is_too_large() || self.failure().is_some_and(|failure| failure.message() == TOO_MANY_VISITS.message())
+        self.is_too_large() || self.failed_with(FailureKind::TooManyVisits)
     }
 }
 
 /// Returns the limit that a call exceeded, if `output` says so.
 pub fn as_limit_failure(output: &RedisReply) -> Option<&Failure> {
     output.failure().filter(|failure| failure.kind().is_limit())
-}
-
-/// Returns the error of a whole transaction if one of its replies is `output`, and that undoes it.
-pub(crate) fn abort_error_for(output: &RedisReply) -> Option<Failure> {
-    as_limit_failure(output).map(Failure::to_execabort_error)
-}
-
-/// Returns the error of a transaction with these replies, if it was undone.
-pub fn find_abort_error(outputs: &[RedisReply]) -> Option<Failure> {
-    let [RedisReply::Failed(failure)] = outputs else { return None };
-    (failure.kind() == FailureKind::RolledBack).then(|| failure.clone())
 }

@@ -222,7 +222,7 @@ impl SimLedger {
             lines.iter().map(|line| parse(line.split(' ').collect())).collect()
         };
         let mut replies = if matches!(form, RequestForm::Transaction) {
-            node.exec_transaction(Vec::new(), calls, deadline).await?.expect("nothing is watched")
+            node.exec_transaction(Vec::new(), calls, deadline).await?.into_call_replies().expect("nothing is watched")
         } else {
             node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body
         };

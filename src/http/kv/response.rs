@@ -138,6 +138,7 @@ pub(super) fn render_single_write_response(answer: &ShardResponse<WriteResult>, 
         WriteResult::Aborted { reason, .. } => {
             return render_shard_problem(&abort_problem(*reason, ends_in_ms), origin);
         }
+        WriteResult::Undone(_) => unreachable!("only a batch is undone"),
     };
     match *result {
         KeyCommandResult::Stored { created, deadline } => {
@@ -185,6 +186,7 @@ pub(super) fn render_txn_response(answer: &ShardResponse<WriteResult>, ends_in_m
         WriteResult::ConditionFailed { current } => {
             precondition_failed_response(origin, FreshnessGuarantee::Linearizable, current)
         }
+        WriteResult::Undone(_) => unreachable!("only a batch is undone"),
     }
 }
 

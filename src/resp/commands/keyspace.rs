@@ -75,11 +75,7 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
         }
         keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
     });
-    if walked.await? {
-        Ok(sorted_keys_reply(keys))
-    } else {
-        Err(Failure::limit_exceeded("the answer would be too large; use SCAN"))
-    }
+    if walked.await? { Ok(sorted_keys_reply(keys)) } else { Err(Failure::reply_too_large("use SCAN")) }
 }
 
 pub(super) async fn count_in_slot(node: &Node, db: Database, slot: Slot) -> RespHandlerResult {

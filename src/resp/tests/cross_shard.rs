@@ -55,10 +55,8 @@ fn random_pipelines_of_commands_transactions_and_scripts_reply_alike_on_one_shar
             .map(|word| if word == "_" { ["a", "b", "c", "d", "g", "k2"][random.random_range(0..6)] } else { word });
         words.collect::<Vec<_>>().join(" ")
     };
-    // The first run of a script teaches the node that it needs other shards.
-    let first = "EVAL \"redis.call('INCR', ARGV[1]) return redis.call('INCR', KEYS[1])\" 1 a b\r\nGET b".to_owned();
     let pipelines = (0..150).map(|_| (0..8).map(|_| command() + "\r\n").collect::<String>() + "DISCARD");
-    let pipelines: Vec<_> = [first].into_iter().chain(pipelines).collect();
+    let pipelines: Vec<_> = pipelines.collect();
     let [one, six] = [1, 6].map(|shards| {
         let replies = RefCell::new(Vec::new());
         with_port(shards, async |port| {

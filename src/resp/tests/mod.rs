@@ -39,11 +39,14 @@ mod many_clients;
 mod memory;
 mod monitor;
 mod nodes;
+mod order;
 mod pipelines;
 mod pops;
 mod recent;
+mod reruns;
 mod scripts;
 mod sessions;
+mod time;
 mod tracking;
 mod transactions;
 

@@ -10,7 +10,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Nodes on the hosts `m0`, `m1` and so on, each with its plain port.
 pub(super) struct RedisTestNodes {
-    network: SimNetwork,
+    pub(super) network: SimNetwork,
     pub(super) ports: Vec<Arc<RedisPortState>>,
 }
 
@@ -64,7 +64,7 @@ impl RedisTestNodes {
         self.ports[at].node.first_shard_route().unwrap().leader.unwrap().0 as usize - 1
     }
 
-    fn cut_off(&self, at: usize) {
+    pub(super) fn cut_off(&self, at: usize) {
         for other in (0..self.ports.len()).filter(|it| *it != at) {
             self.network.partition(&format!("m{at}"), &format!("m{other}"));
         }

@@ -22,7 +22,7 @@ const SKEW_KEYS_MIN: u64 = 1_000;
 const SKEW_BYTES_MIN: u64 = 64 << 20;
 
 /// The settings that make a request or an election depend on the node, if they differ.
-const SHARED_SETTINGS: [&str; 15] = [
+const SHARED_SETTINGS: [&str; 16] = [
     "heartbeat_ms",
     "election_ms_min",
     "election_ms_max",
@@ -31,6 +31,7 @@ const SHARED_SETTINGS: [&str; 15] = [
     "redis_close_on_timeout",
     "redis_split_multi_key",
     "redis_lease_reads",
+    "order_per_shard",
     "idempotency_ttl_ms",
     "key_bytes_max",
     "value_bytes_max",

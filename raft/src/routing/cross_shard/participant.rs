@@ -42,7 +42,7 @@ pub(super) enum ParticipantStep {
     /// Ends a hold without an entry.
     Release {
         token: u64,
-        /// Whether to refuse unless the stage was the shard's true state all along.
+        /// Whether to refuse unless the stage was the shard's true state all along, and what had expired in it stays so.
         confirms: bool,
     },
     Log(TwoPhaseStep),
@@ -81,6 +81,11 @@ layout!(enum ParticipantReply, "reply of a participant" {
 });
 
 impl RequestRouter {
+    /// Waits until a shard could take part in a commit, or fails as a read of it does.
+    pub(crate) async fn probe_shard(&self, shard: ShardId, deadline: Instant) -> Result<(), RequestError> {
+        self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map(drop)
+    }
+
     pub(super) async fn ask_participant(
         &self,
         shard: ShardId,
@@ -132,8 +137,11 @@ impl ShardRequest for ParticipantRequest {
                 shard.propose_held(hold, (step.clone(), &[]), room, deadline).await == Ok(true)
             }
             ParticipantStep::Release { token, confirms } => {
-                let term = shard.close_stage(*token).map(|hold| hold.position.term);
-                !confirms || Mutant::UnconfirmedRelease.is_enabled() || still_leads_in(shard, term, deadline).await
+                let (term, time) = shard.close_stage(*token).map(|hold| (hold.position.term, hold.time)).unzip();
+                !confirms
+                    || Mutant::UnconfirmedRelease.is_enabled()
+                    || still_leads_in(shard, term, deadline).await
+                        && shard.log_expiry_until(time.unwrap_or_default(), deadline).await.is_ok()
             }
             ParticipantStep::Keep { token } => {
                 let term = shard.keep_state_and_close_stage(*token).map(|hold| hold.position.term);

@@ -14,7 +14,6 @@ use steadfast_state::entry::request::WriteRequest;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::participant::ParticipantStep;
 use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest};
 use super::run::BatchRun;
 use crate::node::api::{
@@ -149,7 +148,7 @@ impl RequestRouter {
 
     /// Waits outside the batches until a shard can take part again, or fails as a read of that shard does.
     async fn wait_for_participant(&self, shard: ShardId, deadline: Instant) -> AttemptResult<()> {
-        self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map_err(ServeAttemptError::Failed)?;
+        self.probe_shard(shard, deadline).await.map_err(ServeAttemptError::Failed)?;
         self.coordinator.unavailable_shards().remove(&shard);
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LeaderTerm, ShardId, Slot};
+use steadfast_codec::types::{LeaderTerm, LogTime, ShardId, Slot};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardKeyspace, Interruption, OpenedStage, ShardAccess};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::namespace::NamespaceViolation;
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
 use crate::node::context::RoutingTable;
+use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::stages::{StageTerms, StageTicket};
 use crate::replica::write::scripts::script_runner;
@@ -36,6 +37,7 @@ const BATCH_ROUND_TRIPS_MAX: usize = 256;
 pub(super) struct BatchRun<'a> {
     router: &'a RequestRouter,
     terms: StageTerms,
+    began: Instant,
     /// Until when stages on other nodes are asked.
     deadline: Instant,
     pub(super) held: BTreeMap<ShardId, StageTicket>,
@@ -93,7 +95,13 @@ impl ShardAccess for JobShardAccess {
 impl<'a> BatchRun<'a> {
     pub(super) fn new(router: &'a RequestRouter, term: LeaderTerm, hold_time: Duration, deadline: Instant) -> Self {
         let release = router.ctx.routing_table().cluster_map().release();
-        Self { router, terms: StageTerms { coordinator: term, release, hold_time }, deadline, held: BTreeMap::new() }
+        Self {
+            router,
+            terms: StageTerms { coordinator: term, release, hold_time },
+            began: Instant::now(),
+            deadline,
+            held: BTreeMap::new(),
+        }
     }
 
     /// Runs requests one after another, until the batch is large enough. `None`: that was not possible.
@@ -101,7 +109,10 @@ impl<'a> BatchRun<'a> {
         let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
         let (table, shards) = (ctx.routing_table(), replicas.all_data_shard_ids_in_cluster().ok()?);
         let keys = requests.iter().flat_map(|request| request.keys());
-        let named: BTreeSet<_> = keys.filter_map(|key| table.shard_for_slot(Slot::for_key_bytes(key))).collect();
+        let mut named: BTreeSet<_> = keys.filter_map(|key| table.shard_for_slot(Slot::for_key_bytes(key))).collect();
+        if requests.iter().any(|request| request.slot().is_none()) {
+            named.extend(&shards);
+        }
         let held = join_all(named.into_iter().map(|shard| self.hold(shard))).await;
         let opened = held.into_iter().map(|(shard, held)| (shard, self.keep_ticket(shard, held))).collect();
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
@@ -131,17 +142,19 @@ impl<'a> BatchRun<'a> {
         if coordinator.unavailable_shards().contains(&shard) {
             return (shard, None);
         }
-        let deadline = Instant::now() + HOLD_TIMEOUT;
+        let (asked_ms, deadline) = (elapsed_ms(self.began), Instant::now() + HOLD_TIMEOUT);
         let reply = self.router.ask_participant(shard, ParticipantStep::Hold(self.terms), deadline).await;
         let Ok(ParticipantReply::Held(ticket)) = reply else {
             coordinator.unavailable_shards().insert(shard);
             return (shard, None);
         };
+        let earlier_by = |ms| LogTime(ticket.time.0.saturating_sub(ms));
+        let time_at_start = earlier_by(elapsed_ms(self.began))..=earlier_by(asked_ms);
         let local = match self.router.replicas.get(shard) {
             Some(here) => here.copy_stage(ticket, self.terms.release).await,
             None => None,
         };
-        (shard, Some((ticket, OpenedStage { revision: ticket.revision, time: ticket.time, local })))
+        (shard, Some((ticket, OpenedStage { revision: ticket.revision, time: ticket.time, time_at_start, local })))
     }
 
     fn keep_ticket(

@@ -197,7 +197,7 @@ impl BlockingCall {
         if !calls[0].is_write() && answered.as_ref().is_ok_and(|replies| replies.iter().any(RedisReply::is_too_large)) {
             // A single large entry of a stream: the log allows a larger reply.
             let logged = Box::pin(self.node.exec_transaction(Vec::new(), calls, deadline)).await;
-            answered = logged.map(Option::unwrap_or_default);
+            answered = logged.map(|result| result.into_call_replies().unwrap_or_default());
         }
         self.execution_time += started.elapsed();
         let response = answered?.into_iter().next();

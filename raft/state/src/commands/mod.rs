@@ -669,6 +669,16 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).is_some_and(CommandSpec::is_write)
     }
 
+    /// Whether it may touch a key that a commit across shards has locked. Every call is put to this test, be it a
+    /// read, a write or a script's.
+    pub(crate) fn is_locked_in(&self, keyspace: &Keyspace) -> bool {
+        keyspace.prepared_part().is_some_and(|part| {
+            // Release 0.3 has applied a `SORT` whatever its patterns named.
+            let has_patterns = ReleaseVersion::V0_4 <= part.release && self.has_patterns_across_slots();
+            has_patterns || self.slot().is_none() || self.keys().any(|key| part.slots.contains_key(key))
+        })
+    }
+
     /// Whether it may write more than its arguments and a value.
     pub(crate) fn copies_stored_data(&self) -> bool {
         let operation = CommandSpec::by_number(self.operation);

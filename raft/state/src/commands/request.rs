@@ -3,16 +3,20 @@
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
-use steadfast_codec::types::{Key, Revision, Slot};
+use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot};
 
 use super::run_call;
 use super::string::increment::apply_increment;
 use crate::context::CommandLimitsAndSeed;
-use crate::entry::call::RedisCall;
+use crate::entry::call::{RedisCall, RedisReply};
+use crate::entry::codec::untyped;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
-use crate::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, UploadStep, WriteRequest};
+use crate::entry::request::{
+    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, UploadStep, WriteRequest,
+};
 use crate::entry::session::{self, SessionError};
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
@@ -67,6 +71,24 @@ impl WriteRequest {
 
     pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {
         self.conditions.iter().all(|condition| condition.holds(keyspace))
+    }
+}
+
+impl BatchExecutionContext {
+    /// Returns the failure in `output` if it undoes the whole batch, which has so many calls.
+    pub(crate) fn undoing_failure<'a>(&self, output: &'a RedisReply, calls: usize) -> Option<&'a Failure> {
+        limit::as_limit_failure(output).filter(|_| self.is_transaction || calls == 1 && output.is_too_large())
+    }
+
+    /// Returns the result of a batch that has these replies, or that a failure has undone.
+    pub(crate) fn result(&self, outcome: Result<Vec<RedisReply>, Failure>) -> WriteResult {
+        match outcome {
+            Ok(outputs) => WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output)),
+            // The leader acts on these itself, so no other release sees them.
+            Err(why) if matches!(why.kind(), FailureKind::Slow | FailureKind::Locked) => WriteResult::Undone(why),
+            Err(why) if self.release < ReleaseVersion::V0_4 => untyped::undone_as_reply(why, self),
+            Err(why) => WriteResult::Undone(why),
+        }
     }
 }
 
@@ -171,10 +193,11 @@ fn run_commands(
             command.stored_keys().for_each(|key| start.undo.save(keyspace, &key));
         }
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
-            Ok(KeyCommandResult::Output(output))
-                if aborts_at_limit && let Some(why) = limit::abort_error_for(&output) =>
+            Ok(KeyCommandResult::Output(ref output))
+                if let SingleTxnOrBatchMode::Batch(options) = mode
+                    && let Some(why) = options.undoing_failure(output, commands.len()) =>
             {
-                WriteResult::executed([KeyCommandResult::Output(why.into())])
+                options.result(Err(why.clone()))
             }
             Ok(result) => {
                 results.push(result);

@@ -34,8 +34,7 @@ use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
-use crate::limit;
-use crate::limit::{NEEDS_FULL_RUN, NEEDS_OTHER_SHARDS};
+use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission};
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
@@ -192,7 +191,8 @@ pub struct ScriptScratchKeyspace {
     keyspace: Keyspace,
     /// Set if calls run across shards.
     shards: Option<Box<CrossShardKeyspace>>,
-    needs_other_shards: bool,
+    /// Set once a script has asked for keys that the batch can only have if it runs again.
+    unmet_need: Option<Failure>,
     /// The context of the next recorded call.
     context: Option<CommandLimitsAndSeed>,
     unlogged_context: Option<CommandLimitsAndSeed>,
@@ -349,6 +349,9 @@ impl ScriptScratchKeyspace {
             return Err(READ_ONLY.into());
         }
         self.check_key_scope(&call)?;
+        if call.is_locked_in(&self.keyspace) {
+            return Err(self.locked_out());
+        }
         if let CommandHandler::Nondeterministic(_) = operation.handler {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
@@ -363,10 +366,8 @@ impl ScriptScratchKeyspace {
             ScriptKeyScope::Shard(slots) => slots.iter().any(|range| range.contains(&Slot::for_key_bytes(key))),
             ScriptKeyScope::Everywhere => true,
         };
-        let is_in_scope = self.key_scope == ScriptKeyScope::Everywhere
-            || call.keys().all(|key| is_here(key) && !self.keyspace.is_locked(key))
-                && !call.has_patterns_across_slots();
-        if is_in_scope {
+        if self.key_scope == ScriptKeyScope::Everywhere || call.keys().all(is_here) && !call.has_patterns_across_slots()
+        {
             return Ok(());
         }
         Err(self.out_of_scope(Failure::limit_exceeded(
@@ -377,8 +378,14 @@ impl ScriptScratchKeyspace {
 
     /// Notes that the script needs more than its scope. `why` is a limit, so that the script cannot catch it.
     fn out_of_scope(&mut self, why: Failure) -> Failure {
-        self.needs_other_shards = matches!(self.key_scope, ScriptKeyScope::Shard(_));
+        self.unmet_need = matches!(self.key_scope, ScriptKeyScope::Shard(_)).then_some(NEEDS_OTHER_SHARDS);
         why
+    }
+
+    /// Notes that the script needs locked keys, and returns a limit that ends it.
+    fn locked_out(&mut self) -> Failure {
+        self.unmet_need = Some(NEEDS_LOCKED_KEYS);
+        Failure::limit_exceeded("the key is locked")
     }
 
     fn run_keyspace_command(&mut self, command: KeyspaceCommand, args: &[Bytes]) -> Result<RedisReply, Failure> {
@@ -391,6 +398,9 @@ impl ScriptScratchKeyspace {
         let may_cross = matches!(self.key_scope, ScriptKeyScope::Shard(_));
         if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && keyspace::is_info_about_data(args)) {
             return Err(self.out_of_scope(SEVERAL_SHARDS));
+        }
+        if has_all_keys && self.keyspace.prepared_part().is_some() {
+            return Err(self.locked_out());
         }
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let context = self.unlogged_context.expect("a stage begins with what calls are given");
@@ -552,14 +562,14 @@ impl ScriptScratchKeyspace {
         (output, self.keyspace.revision() != before)
     }
 
-    /// Runs the calls of a batch with scripts, and returns their replies. One that is undone has one for all.
+    /// Runs the calls of a batch with scripts, and returns their replies, or the failure that has undone them all.
     pub(crate) fn run_batch(
         &mut self,
         batch: &WriteRequest,
         options: &BatchExecutionContext,
         key_scope: impl Fn(&RedisCall) -> ScriptKeyScope,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> Vec<RedisReply> {
+    ) -> Result<Vec<RedisReply>, Failure> {
         let mut outputs = Vec::with_capacity(batch.commands.len());
         let whole = self.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
@@ -570,21 +580,21 @@ impl ScriptScratchKeyspace {
                         stage.run_atomically(|stage| check_reply_size(stage.run_any(call, key_scope(call), run)?, room))
                     }
                 };
-                if stage.needs_other_shards {
-                    return Err(NEEDS_OTHER_SHARDS);
+                if let Some(need) = stage.unmet_need.take() {
+                    return Err(need);
                 }
                 if stage.is_brief && output.failed_with(FailureKind::Slow) {
                     return Err(NEEDS_FULL_RUN);
                 }
-                if let Some(why) = limit::abort_error_for(&output).filter(|_| options.is_transaction) {
-                    return Err(why);
+                if let Some(why) = options.undoing_failure(&output, batch.commands.len()) {
+                    return Err(why.clone());
                 }
                 room = room.saturating_sub(output.approx_bytes());
                 outputs.push(output);
             }
             Ok(RedisReply::Done)
         });
-        if whole == RedisReply::Done { outputs } else { vec![whole] }
+        if let RedisReply::Failed(why) = whole { Err(why) } else { Ok(outputs) }
     }
 
     /// Runs steps atomically, rolling back if they fail.
@@ -626,7 +636,8 @@ impl ScriptScratchKeyspace {
         self.db = script.db;
         let (result, after) = run(&script, std::mem::take(self));
         *self = after;
-        Ok(self.attach_published_messages(result?))
+        let reply = result.map_err(|why| why.for_release(self.release()))?;
+        Ok(self.attach_published_messages(reply))
     }
 }
 

@@ -11,6 +11,7 @@
 //!            12 publishing: output | messages u32 | (is sharded u8 | channel | payload, as bytes) ...
 //!            13 named: as a map
 //!            since 0.3: 14 boolean u8   15 big number: as a number   16 verbatim: as bytes
+//!            since 0.4: 17 raised by a script: as failed
 //! ```
 
 use std::borrow::Cow;
@@ -117,6 +118,7 @@ const NAMED: u8 = 13;
 const BOOLEAN: u8 = 14;
 const BIG_NUMBER: u8 = 15;
 const VERBATIM: u8 = 16;
+const RAISED: u8 = 17;
 
 /// The bytes before the text of a [`RedisReply::Verbatim`].
 pub const VERBATIM_PREFIX_BYTES: usize = 4;
@@ -236,7 +238,8 @@ impl RedisReply {
                 text if VERBATIM_PREFIX_BYTES <= text.len() => Self::Verbatim(text),
                 _ => return Err(DecodeError::OutOfBounds { what: "length of verbatim text" }),
             },
-            FAILED => Self::Failed(Failure::parse(&get_text(input)?)),
+            FAILED => Self::Failed(Failure::parse(&get_text(input)?).with_kind_of_limit()),
+            RAISED => Self::Failed(Failure::new(FailureKind::Raised, get_text(input)?)),
             ERROR => Self::Error(get_text(input)?),
             PUBLISHING => {
                 let reply = Self::decode_nested(input, depth - 1)?;
@@ -264,6 +267,7 @@ impl Encode for RedisReply {
             Self::Map(pairs) => put_list(out, MAP, pairs),
             Self::Pairs(pairs) => put_list(out, PAIRS, pairs),
             Self::Named(pairs) => put_list(out, NAMED, pairs),
+            Self::Failed(failure) if failure.kind() == FailureKind::Raised => put_text(out, RAISED, failure.message()),
             Self::Failed(failure) => put_text(out, FAILED, &failure.to_string()),
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),

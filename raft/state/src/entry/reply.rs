@@ -8,6 +8,7 @@ use super::increment::{IncrementError, IncrementResult};
 use super::modifiers::IdempotencyError;
 use super::namespace::NamespaceViolation;
 use super::session::{SessionError, SessionResult};
+use crate::failure::{Failure, FailureKind};
 
 /// The reply to one command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ pub enum WriteResult {
         succeeded: bool,
         /// Whether it is a transaction that changed a key, and so has a revision.
         changed: bool,
-        /// One for each command. A batch that a limit undid has one for all: see [`crate::limit::find_abort_error`].
+        /// One for each command.
         results: SmallVec<[KeyCommandResult; 1]>,
     },
     /// A condition did not hold, so nothing ran.
@@ -77,6 +78,9 @@ pub enum WriteResult {
         /// Why it failed.
         reason: AbortReason,
     },
+    /// A batch was undone as a whole, so nothing changed. This is the only result after which a request runs again, and
+    /// the failure's kind says how: with a higher limit, more time, other shards or in smaller batches.
+    Undone(Failure),
 }
 
 /// The result of a [`KeyCommand`](super::request::KeyCommand).
@@ -134,6 +138,13 @@ pub enum AbortReason {
     Idempotency(#[from] IdempotencyError),
 }
 
+impl LogCommandResult {
+    /// Whether the state has run the command. Only then does a result hold that was made before it was logged.
+    pub fn is_accepted(&self) -> bool {
+        matches!(self, Self::Write(WriteResult::Executed { .. }) | Self::TwoPhase { is_accepted: true })
+    }
+}
+
 impl WriteResult {
     /// Returns that of a request that its modifiers refuse.
     pub(crate) fn refused(reason: impl Into<AbortReason>) -> Self {
@@ -143,6 +154,10 @@ impl WriteResult {
     /// Returns that of a single command or a batch that ran.
     pub fn executed(results: impl IntoIterator<Item = KeyCommandResult>) -> Self {
         Self::Executed { succeeded: true, changed: false, results: results.into_iter().collect() }
+    }
+
+    pub fn was_undone_by(&self, kind: FailureKind) -> bool {
+        matches!(self, Self::Undone(why) if why.kind() == kind)
     }
 
     /// Returns the results of its commands: none unless they ran.
@@ -173,8 +188,11 @@ impl WriteResult {
             .filter_map(|result| if let KeyCommandResult::Output(output) = result { Some(output) } else { None })
     }
 
-    /// Does the same by value. `None`: they did not run.
+    /// Does the same by value. A batch that was undone has its failure as the one reply. `None`: they did not run.
     pub fn into_call_replies(self) -> Option<Vec<RedisReply>> {
+        if let Self::Undone(why) = self {
+            return Some(vec![why.into()]);
+        }
         let Self::Executed { results, .. } = self else { return None };
         let mut outputs = Vec::with_capacity(results.len());
         outputs.extend(

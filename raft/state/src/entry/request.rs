@@ -78,6 +78,8 @@ pub struct BatchExecutionContext {
     pub may_cross_shards: bool,
     /// How long they may run. The leader sets it for itself; it is never encoded.
     pub script_time: ScriptTimeLimit,
+    /// Whether one has met a lock, so that the batch waits until no slot is locked. It is never encoded either.
+    pub has_met_lock: bool,
 }
 
 /// One command of a request.

@@ -24,7 +24,7 @@ use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeysp
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::eviction::EVICTION_BYTES;
 use crate::entry::modifiers::RequestModifiers;
-use crate::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
+use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, Upload, WriteRequest};
 use crate::entry::session::SessionError;
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
@@ -58,12 +58,15 @@ impl ScriptResultAndRevision {
         self.write_result().into_iter().flat_map(WriteResult::call_replies)
     }
 
-    /// Merges the script's result into the state's reply.
+    /// Merges the script's result into the state's reply, unless the state has refused the script's writes.
     ///
     /// # Panics
     ///
     /// If the entry was applied to another state than the scripts ran on.
     pub fn substitute_result_in(self, reply: &LogCommandReply) -> LogCommandReply {
+        if !reply.result.is_accepted() {
+            return reply.clone();
+        }
         assert_eq!(reply.applied, self.applied, "a script ran on another state than its entry met");
         LogCommandReply { result: self.result, ..*reply }
     }
@@ -174,10 +177,9 @@ impl ShardStateMachine {
         }
         let before = self.revision();
         let mut stage = ScriptScratchKeyspace::new(std::mem::take(&mut self.keyspace), options);
-        let outputs = stage.run_batch(batch, options, |call| self.key_scope(call, options), run);
+        let result = options.result(stage.run_batch(batch, options, |call| self.key_scope(call, options), run));
         let (keyspace, calls) = stage.into_keyspace_and_writes();
         self.keyspace = keyspace;
-        let result = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
         let record = self.idempotency_record(batch, &result, before).inspect(|it| self.keyspace.idempotency.put(it));
         let modifiers = RequestModifiers { record, ..RequestModifiers::NONE }.boxed();
         (WriteRequest { modifiers, ..instead(calls) }, LogCommandResult::Write(result))

@@ -142,8 +142,8 @@ impl ShardStateMachine {
     }
 
     pub fn get(&self, key: &Key) -> Result<Option<&StoredKeyValue>, SlotUnavailable> {
-        self.check_available([key.as_bytes()])?;
-        Ok(self.keyspace.get(key))
+        self.check_owned([key.as_bytes()])?;
+        if self.keyspace.is_locked(key.as_bytes()) { Err(SlotUnavailable::Locked) } else { Ok(self.keyspace.get(key)) }
     }
 
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
@@ -153,7 +153,7 @@ impl ShardStateMachine {
         now: LogTime,
         context: CommandLimitsAndSeed,
     ) -> Result<ReadResultsOrExpiry, SlotUnavailable> {
-        self.check_available(calls.iter().flat_map(RedisCall::keys))?;
+        calls.iter().try_for_each(|call| self.check_call_available(call))?;
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }
 
@@ -164,7 +164,7 @@ impl ShardStateMachine {
         now: LogTime,
         context: CommandLimitsAndSeed,
     ) -> Result<Result<PagedReply, LogTime>, SlotUnavailable> {
-        self.check_available(call.keys())?;
+        self.check_call_available(call)?;
         Ok(PagedReply::open(call, &self.keyspace, now, context))
     }
 
@@ -391,13 +391,13 @@ impl ShardStateMachine {
         self.reply_with(result)
     }
 
-    fn check_available<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), SlotUnavailable> {
-        keys.into_iter().try_for_each(|key| {
-            if !self.owns_slot(Slot::for_key_bytes(key)) {
-                return Err(SlotUnavailable::NotOwner { epoch: self.epoch });
-            }
-            if self.keyspace.is_locked(key) { Err(SlotUnavailable::Locked) } else { Ok(()) }
-        })
+    fn check_call_available(&self, call: &RedisCall) -> Result<(), SlotUnavailable> {
+        self.check_owned(call.keys())?;
+        if call.is_locked_in(&self.keyspace) { Err(SlotUnavailable::Locked) } else { Ok(()) }
+    }
+
+    fn check_owned<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Result<(), SlotUnavailable> {
+        self.owns_keys(keys.into_iter()).then_some(()).ok_or(SlotUnavailable::NotOwner { epoch: self.epoch })
     }
 
     fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {

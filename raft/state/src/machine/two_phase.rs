@@ -92,13 +92,14 @@ impl ShardStateMachine {
     pub(super) fn is_write_blocked(&self, request: &WriteRequest) -> bool {
         let Some(part) = self.prepared_part() else { return false };
         match request.upload.as_deref() {
+            _ if request.batch_options().is_some_and(|batch| batch.has_met_lock) => true,
             Some((upload, UploadStep::Commit { .. })) => {
                 self.uploads.request(upload.id).is_some_and(|staged| self.is_write_blocked(&staged))
             }
             Some((_, UploadStep::Piece(_) | UploadStep::Discard)) => false,
             None => {
                 request.keys().any(|key| part.slots.contains_key(key))
-                    || request.calls().any(|call| call.slot().is_none())
+                    || request.calls().any(|call| call.is_locked_in(&self.keyspace))
             }
         }
     }

@@ -184,6 +184,18 @@ impl Collection {
         self
     }
 
+    /// Replaces every log time that it holds. `shift` must keep their order.
+    pub(crate) fn shift_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        match self {
+            Self::Hash(hash) => hash.shift_deadlines(shift),
+            Self::Stream(stream) => {
+                stream.shift_delivery_times(&shift);
+                stream.shift_message_times(&shift);
+            }
+            Self::List(_) | Self::Set(_) | Self::SortedSet(_) | Self::Bloom(_) => {}
+        }
+    }
+
     /// Returns its items in storage order: a sorted set's by score, and all records of a stream.
     pub fn entries(&self) -> &ItemSequence {
         match self {

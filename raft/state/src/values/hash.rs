@@ -111,6 +111,13 @@ impl Hash {
         self.fields.mark_changed();
     }
 
+    pub(super) fn shift_deadlines(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        let Some(ends) = self.deadlines.take() else { return };
+        for end in ends.range(0..ends.len()) {
+            self.set_field_deadline(end.member.bytes(), shift(score_to_deadline(end.score)));
+        }
+    }
+
     /// Removes a field's TTL. Returns whether it had one.
     pub(crate) fn persist(&mut self, field: &[u8]) -> bool {
         let Some(ends) = &mut self.deadlines else { return false };

@@ -17,14 +17,15 @@ use steadfast_state::commands::cross_shard::stage::ShardStage;
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::commands::validate_call;
+use steadfast_state::context::CommandLimitsAndSeed;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
-use steadfast_state::entry::reply::{KeyCommandResult, LogCommandResult, WriteResult};
+use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::two_phase::{CommitId, TwoPhaseStep};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
-use steadfast_state::failure::Failure;
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, SlotUnavailable};
 
 use crate::codec::slot_ranges;
@@ -53,6 +54,8 @@ struct Cluster {
     shards: BTreeMap<ShardId, ShardStateMachine>,
     release: ReleaseVersion,
     now: LogTime,
+    /// By how much the time of shard 3 is ahead of the others'.
+    skew_ms: u64,
     sequence: u64,
 }
 
@@ -61,7 +64,7 @@ struct TestAccess {
     shards: BTreeMap<ShardId, ShardStateMachine>,
     remote: BTreeMap<ShardId, ShardStage>,
     release: ReleaseVersion,
-    now: LogTime,
+    times: BTreeMap<ShardId, LogTime>,
 }
 
 impl ShardAccess for TestAccess {
@@ -71,9 +74,10 @@ impl ShardAccess for TestAccess {
 
     fn open(&mut self, shard: ShardId) -> Result<OpenedStage, Interruption> {
         let state = self.shards.get(&shard).ok_or(Interruption::Unavailable(shard))?;
-        let mut local = Some(state.stage(self.now, self.release));
+        let time = self.times[&shard];
+        let mut local = Some(state.stage(time, self.release));
         self.remote.extend(local.take_if(|_| shard != SHARDS[0]).map(|stage| (shard, stage)));
-        Ok(OpenedStage { revision: state.revision(), time: self.now, local })
+        Ok(OpenedStage { revision: state.revision(), time, time_at_start: time..=time, local })
     }
 
     fn send(&mut self, shard: ShardId, request: Bytes) -> Result<Bytes, Interruption> {
@@ -128,16 +132,17 @@ fn key(name: &'static str) -> Key {
 impl Cluster {
     fn new() -> Self {
         let shards = SHARDS.into_iter().zip(SLOTS.map(shard_owning)).collect();
-        Self { shards, release: ReleaseVersion::LATEST, now: LogTime(1_000), sequence: 0 }
+        Self { shards, release: ReleaseVersion::LATEST, now: LogTime(1_000), skew_ms: 0, sequence: 0 }
+    }
+
+    fn time_of(&self, shard: ShardId) -> LogTime {
+        LogTime(self.now.0 + if shard == SHARDS[2] { self.skew_ms } else { 0 })
     }
 
     fn run(&mut self, requests: &[WriteRequest]) -> (Vec<Result<WriteResult, Interruption>>, ShardParts) {
-        let access = Box::new(TestAccess {
-            shards: self.shards.clone(),
-            remote: BTreeMap::new(),
-            release: self.release,
-            now: self.now,
-        });
+        let times = SHARDS.map(|shard| (shard, self.time_of(shard))).into();
+        let access =
+            Box::new(TestAccess { shards: self.shards.clone(), remote: BTreeMap::new(), release: self.release, times });
         let cursors = ShardScanCursors::new(Default::default(), ClusterId::default(), &SHARDS);
         let mut shards = CrossShardKeyspace::new(access, cursors.into(), self.release, self.now);
         let mut results = Vec::new();
@@ -155,7 +160,8 @@ impl Cluster {
     }
 
     fn step(&mut self, shard: ShardId, step: TwoPhaseStep) -> ApplyOutcome {
-        apply(self.shards.get_mut(&shard).expect("it is one of them"), self.now, LogCommand::TwoPhase(step))
+        let stamp = self.time_of(shard);
+        apply(self.shards.get_mut(&shard).expect("it is one of them"), stamp, LogCommand::TwoPhase(step))
     }
 
     fn accepts(&mut self, shard: ShardId, step: TwoPhaseStep) -> bool {
@@ -304,6 +310,78 @@ fn a_prepared_part_locks_the_slots_that_it_read_or_wrote_and_no_others() {
     }
     cluster.finish(true);
     assert_eq!(cluster.commit("INCR a|INCR b|INCR e"), [2, 1, 2].map(RedisReply::Integer));
+}
+
+/// Runs a request as a leader does: scripts on a copy, and then the entry.
+fn lead(state: &mut ShardStateMachine, request: WriteRequest) -> LogCommandResult {
+    let entry = entry(state.now(), LogCommand::Write(request));
+    let mut logged = state.clone().expand_scripts_into_writes(entry, &mut run_script);
+    let reply = state.apply(&logged.entry).replies.remove(0);
+    let Some(of_script) = logged.script_replies.remove(0) else { return reply.result };
+    assert!(reply.result.is_accepted(), "the writes of a script were refused");
+    of_script.substitute_result_in(&reply).result
+}
+
+#[test]
+fn on_one_shard_no_call_reaches_a_locked_key_that_it_does_not_name() {
+    let mut cluster = Cluster::new();
+    let mut state = shard_owning((0, Slot::COUNT - 1));
+    lead(&mut state, commands("SET b 1|RPUSH list b"));
+    cluster.shards.insert(SHARDS[0], state);
+    cluster.prepare_all(&[commands("INCR b")]);
+    let before = cluster.shards[&SHARDS[0]].clone();
+    let script = |command: &str| {
+        let mut script = call_for_key("EVAL text 0", "");
+        script.args.extend(["INCR free", command].map(|it| Bytes::from(it.to_owned())));
+        batch(vec![script], false)
+    };
+    for command in ["INCR b", "GET b", "RENAME free b", "SORT list ALPHA GET *", "KEYS *", "DBSIZE", "FLUSHALL"] {
+        let mut state = before.clone();
+        let LogCommandResult::Write(result) = lead(&mut state, script(command)) else { panic!("{command}") };
+        assert!(result.was_undone_by(FailureKind::Locked) && state == before, "{command}: {result:?}");
+    }
+    assert_eq!(lead(&mut before.clone(), commands("SORT list ALPHA GET * STORE copy")), LogCommandResult::Locked);
+    let (sort, limits) = ([call_for_key("SORT_RO list ALPHA GET *", "")], CommandLimitsAndSeed::with_default_limits(0));
+    assert_eq!(before.run_reads(&sort, before.now(), limits), Err(SlotUnavailable::Locked));
+    assert!(lead(&mut before.clone(), script("INCR other")).is_accepted(), "other keys are served");
+}
+
+#[test]
+fn a_script_whose_writes_are_refused_gets_the_refusal() {
+    let mut state = shard_owning((0, Slot::COUNT - 1));
+    let mut script = call_for_key("EVAL text 0", "");
+    script.args.push("INCR b".into());
+    let entry = entry(state.now(), LogCommand::Write(batch(vec![script], false)));
+    let of_script = state.expand_scripts_into_writes(entry, &mut run_script).script_replies.remove(0).unwrap();
+    let refusal =
+        LogCommandReply { result: LogCommandResult::Locked, applied: state.revision(), log_time: state.now() };
+    assert_eq!(of_script.substitute_result_in(&refusal), refusal);
+}
+
+#[test]
+fn a_key_that_changes_shards_keeps_its_times_whatever_their_clocks_say() {
+    let cases = [
+        ("SET _ v PX 5000", "PTTL _"),
+        ("HSET _ f v g v|HPEXPIRE _ 5000 FIELDS 1 f|PEXPIRE _ 9000", "HPTTL _ FIELDS 2 f g|PTTL _"),
+        (
+            "XADD _ IDMP p m * f v|XGROUP CREATE _ g 0|XREADGROUP GROUP g c STREAMS _ >",
+            "XPENDING _ g - + 9|XINFO CONSUMERS _ g|XADD _ IDMP p m * f v",
+        ),
+    ];
+    // `b` is on shard 1, and `a` on shard 3.
+    for ((fill, look), [from, to]) in cases.into_iter().flat_map(|it| [(it, ["a", "b"]), (it, ["b", "a"])]) {
+        for change in ["RENAME", "RENAMENX", "COPY"] {
+            let mut cluster = Cluster { skew_ms: 3_600_000, ..Cluster::new() };
+            cluster.commit(&fill.replace('_', from));
+            cluster.now.0 += 1_000;
+            let before = cluster.commit(&look.replace('_', from));
+            cluster.commit(&format!("{change} {from} {to}"));
+            assert_eq!(cluster.commit(&look.replace('_', to)), before, "{fill}, {change} {from} {to}");
+        }
+    }
+    let mut cluster = Cluster { skew_ms: 20, ..Cluster::new() };
+    let replies = cluster.commit("SET b v PXAT 7000|RENAME b a|PEXPIRETIME a");
+    assert_eq!(replies[2], RedisReply::Integer(7_000), "right clocks change no deadline");
 }
 
 #[test]

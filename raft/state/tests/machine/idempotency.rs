@@ -29,9 +29,10 @@ fn increments(shard: &mut SessionShard, idempotency: Idempotency) -> Result<bool
     let before = shard.state.revision();
     match shard.apply(once(parse_batch("INCR n"), idempotency)).0 {
         WriteResult::Aborted { reason: AbortReason::Idempotency(error), .. } => Err(error),
-        WriteResult::Aborted { .. } | WriteResult::ConditionFailed { .. } | WriteResult::Executed { .. } => {
-            Ok(before < shard.state.revision())
-        }
+        WriteResult::Aborted { .. }
+        | WriteResult::ConditionFailed { .. }
+        | WriteResult::Executed { .. }
+        | WriteResult::Undone(_) => Ok(before < shard.state.revision()),
     }
 }
 

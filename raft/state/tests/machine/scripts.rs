@@ -523,6 +523,7 @@ fn format_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> String {
             format!("refused, the key is @{revision}")
         }
         (WriteResult::ConditionFailed { current: None }, _) => "refused, no such key".into(),
+        (WriteResult::Undone(why), _) => format!("undone: {why}"),
         (WriteResult::Aborted { reason, .. }, SingleTxnOrBatchMode::Single) => {
             format!("not counted: {reason}")
         }

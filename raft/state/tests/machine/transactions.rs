@@ -53,6 +53,11 @@ pub(super) fn apply_batch(
     (result.into_call_replies(), applied)
 }
 
+/// Whether a batch of several calls has one failure for all.
+fn is_undone(outputs: &[RedisReply]) -> bool {
+    matches!(outputs, [RedisReply::Failed(_)])
+}
+
 fn eval_call(text: &str) -> KeyCommand {
     let RedisCall { operation, .. } = call_for_key("EVAL", "");
     KeyCommand::Call(RedisCall::new(operation, vec![text.to_owned().into(), "0".into()]))
@@ -79,7 +84,7 @@ fn exceeding_a_limit_rolls_back_the_transaction() {
             batch.commands.extend(has_script.then(|| eval_call("return 1")));
             let mut state = before.clone();
             let (outputs, applied) = apply_batch(&mut state, mark_as_transaction(batch));
-            assert!(limit::find_abort_error(&outputs.unwrap()).is_some(), "{command}");
+            assert!(is_undone(&outputs.unwrap()), "{command}");
             assert!(state == before && applied.changes.events.is_empty(), "{command}");
         }
     }
@@ -113,7 +118,7 @@ fn a_script_that_exceeds_a_limit_undoes_its_transaction() {
         batch.commands.insert(1, eval_call(text));
         let mut state = before.clone();
         let (outputs, _) = apply_batch(&mut state, mark_as_transaction(batch));
-        assert!(limit::find_abort_error(&outputs.unwrap()).is_some() && state == before, "{text}");
+        assert!(is_undone(&outputs.unwrap()) && state == before, "{text}");
     }
 }
 

@@ -182,7 +182,10 @@ impl CrossShardKeyspace {
         let output = run_call(call, &mut copies, &mut changes, context);
         for KeyEvent { key, effect, .. } in changes.events {
             let value = ExpiringValue::of(&copies, &key).filter(|_| effect != KeyEffect::Deleted);
-            let shard = self.owner_of(key.as_bytes());
+            // Only a call's first key passes times on: the source of `RENAME` or `COPY`, or the destination itself.
+            let (source, shard) =
+                (self.owner_of(call.keys().next().unwrap_or_default()), self.owner_of(key.as_bytes()));
+            let value = value.map(|it| it.shifted_by(self.clock_offset_ms(source, shard)));
             let left_bytes = self.budget.copied_bytes.checked_sub(value.as_ref().map_or(0, |it| it.accounted_bytes()));
             self.budget.copied_bytes = left_bytes.ok_or_else(too_large_to_copy)?;
             let store = StagedWrite::Store { key, value, operation: call.operation };
@@ -197,7 +200,8 @@ impl CrossShardKeyspace {
 fn reply_of(outcome: StagedOutcome) -> Option<RedisReply> {
     match outcome {
         StagedOutcome::Ran { result, .. } => result.into_call_replies()?.pop(),
-        StagedOutcome::Failed(why) => Some(why.into()),
+        // A stage of release 0.3 has one kind for all limits.
+        StagedOutcome::Failed(why) => Some(why.with_kind_of_limit().into()),
         StagedOutcome::OverLimit(violation) => Some(Failure::from(&violation).into()),
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,6 +34,10 @@ use crate::values::collection::KeyContent;
 /// The failure of a call that could not reach its shard. It is a limit, so that no script catches it.
 const INTERRUPTED: Failure = Failure::from_static(FailureKind::Limit, "a shard could not be reached");
 
+/// By how much the times of two shards may differ and still count as the same, so that with right clocks a key keeps
+/// its exact deadline.
+const CLOCK_TOLERANCE_MS: u64 = 50;
+
 /// How a coordinator reaches shards. Its methods may block.
 pub trait ShardAccess: Send {
     fn owner_of(&self, slot: Slot) -> ShardId;
@@ -48,6 +53,8 @@ pub trait ShardAccess: Send {
 pub struct OpenedStage {
     pub revision: Revision,
     pub time: LogTime,
+    /// The shard's time when the batch began, as closely as the coordinator knows it.
+    pub time_at_start: RangeInclusive<LogTime>,
     /// `None`: it is on another node.
     pub local: Option<ShardStage>,
 }
@@ -191,6 +198,13 @@ impl CrossShardKeyspace {
     pub(super) fn revision_and_time(&self, shard: ShardId) -> (Revision, LogTime) {
         let Participant { stage, writes, .. } = &self.participants[&shard];
         (writes.last().map_or(stage.revision, |write| write.effect.revision), stage.time)
+    }
+
+    /// Returns by how much the time of the shard `to` is ahead of that of `from`. Both are in use.
+    pub(super) fn clock_offset_ms(&self, from: ShardId, to: ShardId) -> i64 {
+        let [from, to] = [from, to].map(|shard| &self.participants[&shard].stage.time_at_start);
+        let gap_ms = to.start().max(from.start()).0.saturating_sub(to.end().min(from.end()).0);
+        if gap_ms <= CLOCK_TOLERANCE_MS { 0 } else { to.start().0.wrapping_sub(from.start().0).cast_signed() }
     }
 
     pub(crate) fn savepoint(&mut self) -> u32 {

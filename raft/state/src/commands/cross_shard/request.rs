@@ -15,8 +15,8 @@ use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, KeyCommand, SingleTxnOrBatchMode, WriteRequest};
-use crate::failure::Failure;
-use crate::limit::{self, NEEDS_FULL_RUN};
+use crate::failure::{Failure, FailureKind};
+use crate::limit;
 
 /// What a request comes to, if its shards could be reached.
 type RequestResult = Result<WriteResult, NamespaceViolation>;
@@ -121,9 +121,9 @@ impl CrossShardKeyspace {
             (Ok(false), _) => Ok(Ok(WriteResult::ConditionFailed { current: None })),
             (Ok(true), SingleTxnOrBatchMode::Single) => unreachable!("it runs whole on its shard"),
             (Ok(true), SingleTxnOrBatchMode::Batch(options)) => {
-                let outputs;
-                (self, outputs) = self.run_batch(request, options, run);
-                Ok(Ok(WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output))))
+                let outcome;
+                (self, outcome) = self.run_batch(request, options, run);
+                Ok(Ok(options.result(outcome)))
             }
         };
         (self, result)
@@ -186,7 +186,9 @@ impl CrossShardKeyspace {
                 Ok(WriteResult::Aborted { index, reason, .. }) => {
                     aborts.insert(indexes[usize::from(index)], reason);
                 }
-                Ok(WriteResult::ConditionFailed { .. }) => unreachable!("it has no conditions"),
+                Ok(WriteResult::ConditionFailed { .. } | WriteResult::Undone(_)) => {
+                    unreachable!("it has no conditions or calls")
+                }
                 Err(violation) => violations.push(violation),
             }
         }
@@ -203,31 +205,32 @@ impl CrossShardKeyspace {
         batch: &WriteRequest,
         options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (Self, Vec<RedisReply>) {
+    ) -> (Self, Result<Vec<RedisReply>, Failure>) {
         if batch.has_scripts() {
             let mut stage = ScriptScratchKeyspace::across_shards(self, options);
-            let outputs = stage.run_batch(batch, options, |_| ScriptKeyScope::Everywhere, run);
+            let outcome = stage.run_batch(batch, options, |_| ScriptKeyScope::Everywhere, run);
             let mut shards = stage.into_shards();
-            if outputs == [NEEDS_FULL_RUN.into()] {
+            if outcome.as_ref().is_err_and(|why| why.kind() == FailureKind::Slow) {
                 shards.interrupt(Interruption::NeedsFullRun);
             }
-            return (shards, outputs);
+            return (shards, outcome);
         }
         let savepoint = self.savepoint();
-        let outputs = self.run_calls(batch, options).unwrap_or_else(|why| {
-            self.roll_back_to(savepoint);
-            vec![why.into()]
-        });
-        (self, outputs)
+        let outcome = self.run_calls(batch, options).inspect_err(|_| self.roll_back_to(savepoint));
+        (self, outcome)
     }
 
-    /// Runs a batch without scripts. An error is its only reply, and undoes it.
+    /// Runs a batch without scripts. After an error it must be undone.
     fn run_calls(&mut self, batch: &WriteRequest, options: &BatchExecutionContext) -> Result<Vec<RedisReply>, Failure> {
         let calls: Vec<_> = batch.calls().collect();
         let (mut context, mut outputs) = (CommandLimitsAndSeed::from_batch(options), Vec::with_capacity(calls.len()));
+        let copied_bytes = self.budget.copied_bytes;
         while let rest @ [next, ..] = &calls[outputs.len()..] {
+            if !options.is_transaction {
+                self.budget.copied_bytes = copied_bytes;
+            }
             // Only a transaction can take back the calls after one whose reply is too large.
-            let candidates = rest.iter().take_while(|_| options.is_transaction);
+            let candidates = rest.iter().take_while(|call| options.is_transaction || call.reply_bytes_max() == 0);
             let side_by_side: Vec<_> =
                 candidates.map_while(|call| Some((call.only_shard(|key| self.owner_of(key))?, *call))).collect();
             let replies = match side_by_side[..] {
@@ -238,8 +241,8 @@ impl CrossShardKeyspace {
                 let mut reply = reply.unwrap_or_else(|| limit::REPLIES_TOO_LARGE.into());
                 if options.is_transaction {
                     reply = check_reply_size(reply, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
-                    limit::abort_error_for(&reply).map_or(Ok(()), Err)?;
                 }
+                options.undoing_failure(&reply, calls.len()).cloned().map_or(Ok(()), Err)?;
                 context = context.for_next_call(context.reply_bytes_max.saturating_sub(reply.approx_bytes()));
                 outputs.push(reply);
             }

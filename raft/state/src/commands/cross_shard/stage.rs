@@ -206,11 +206,12 @@ impl ShardStage {
         let largest = |stage: &Self| keys.iter().map(|key| stage.size_of(key)).max().unwrap_or(0);
         let (revision, bytes, largest_before) = (self.keyspace.revision(), self.keyspace.bytes(), largest(self));
         let result = match write.apply(&mut self.keyspace, &mut AppliedKeyChanges::default()) {
+            Ok(WriteResult::Undone(why)) => return StagedOutcome::Failed(why),
             Ok(result) => result,
             Err(violation) => return StagedOutcome::OverLimit(violation),
         };
         if let Some(why) = result.call_replies().next().and_then(RedisReply::failure) {
-            return StagedOutcome::Failed(why.clone());
+            return StagedOutcome::Failed(why.clone().for_release(self.keyspace.release()));
         }
         let effect = (revision < self.keyspace.revision()).then(|| WriteEffect {
             revision: self.keyspace.revision(),
@@ -295,6 +296,18 @@ impl ExpiringValue {
     pub(super) fn of(keyspace: &Keyspace, key: &Key) -> Option<Self> {
         let stored = keyspace.get(key)?;
         Some(Self { content: stored.content().without_expired(keyspace.now()), deadline: stored.deadline() })
+    }
+
+    /// Returns it for a shard whose time is so much ahead, where it has as long left, and has been idle as long.
+    pub(super) fn shifted_by(mut self, offset_ms: i64) -> Self {
+        if offset_ms == 0 {
+            return self;
+        }
+        let shift = |time: LogTime| LogTime(time.0.saturating_add_signed(offset_ms).clamp(1, i64::MAX.cast_unsigned()));
+        if let KeyContent::Collection(collection) = &mut self.content {
+            collection.shift_times(shift);
+        }
+        Self { deadline: self.deadline.map(shift), ..self }
     }
 
     pub(super) fn accounted_bytes(&self) -> u64 {

@@ -1,10 +1,13 @@
 //! Existence and types of keys.
 
+use steadfast_codec::types::{Key, ReleaseVersion};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::commands::cost::CommandCost;
+use crate::commands::hash::HashReadView;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 
 pub(crate) const EXISTS: CommandSpec = CommandSpec {
@@ -32,13 +35,19 @@ pub const KEYVERSION: CommandSpec = CommandSpec {
         args.read(|view| {
             let version = keys.iter().fold(0, |hash, key| {
                 let state = view.stored_keyspace().last_revision(key).0 << 1 | u64::from(view.get(key).is_some());
-                xxh3_64_with_seed(&state.to_le_bytes(), hash)
+                xxh3_64_with_seed(&state.to_le_bytes(), hash ^ expired_fields(view, key))
             });
             Ok(RedisReply::Integer(version.cast_signed()))
         })
     }),
     ..EXISTS
 };
+
+/// Counts the fields that have expired and are still stored: only their removal changes the key's revision.
+fn expired_fields(view: &KeyspaceReadView<'_>, key: &Key) -> u64 {
+    let hash = HashReadView::find(view, key).ok().flatten().filter(|_| ReleaseVersion::V0_4 <= view.release());
+    hash.map_or(0, |hash| (hash.stored_fields().len() - hash.live_count()) as u64)
+}
 
 /// Counts the keys of a database.
 pub const DBSIZE: CommandSpec = CommandSpec {

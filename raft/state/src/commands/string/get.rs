@@ -10,6 +10,7 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
+use crate::limit;
 use crate::permissions::AclCategory;
 
 pub(crate) const GET: CommandSpec = CommandSpec {
@@ -83,9 +84,7 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
                 let value = view.get(key).and_then(StoredKeyValue::as_string);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());
                 let len = value.as_ref().map_or(0, Bytes::len);
-                room = room
-                    .checked_sub(len)
-                    .ok_or_else(|| Failure::limit_exceeded("the values are too large together"))?;
+                room = room.checked_sub(len).ok_or(limit::VALUES_TOO_LARGE)?;
                 Ok(value.map_or(RedisReply::Nil, RedisReply::Bytes))
             });
             Ok(RedisReply::List(values.collect::<Result<_, Failure>>()?))

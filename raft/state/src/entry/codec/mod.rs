@@ -28,6 +28,7 @@ use super::{LogCommand, TimestampedLogCommands};
 
 mod request;
 mod result;
+pub mod untyped;
 
 pub use self::result::{AnyWriteResult, decode_write_result, encode_write_result};
 

@@ -9,6 +9,7 @@
 //!   transaction  6 executed     succeeded u8 | changed u8 | results u16 | result ...
 //!                7 aborted      succeeded u8 | index u16 | reason
 //!   batch        8              0 a watched key had changed | 1 | count u32 | output ...
+//!                9 undone       kind u8 | length u32 | message. Since 0.4
 //! ```
 //!
 //! A request of any mode is aborted if its modifiers refuse it.
@@ -28,6 +29,7 @@ const NOT_INCREMENTED: u8 = 5;
 const TRANSACTED: u8 = 6;
 const ABORTED: u8 = 7;
 const OUTPUTS: u8 = 8;
+const UNDONE: u8 = 9;
 
 layout!(enum KeyCommandResult, "step result" {
     1 => Found(found),
@@ -97,6 +99,7 @@ pub fn encode_write_result(
             result.call_replies().for_each(|output| output.put(out));
         }
         (SingleTxnOrBatchMode::Batch(_), WriteResult::ConditionFailed { .. }) => (OUTPUTS, false).put(out),
+        (_, WriteResult::Undone(why)) => (UNDONE, why).put(out),
         (_, WriteResult::ConditionFailed { current }) => (CONDITION_FAILED, current).put(out),
         (SingleTxnOrBatchMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
             (NOT_INCREMENTED, why).put(out);
@@ -160,6 +163,7 @@ pub fn decode_write_result(input: &mut impl ByteSource, now: LogTime) -> Result<
             WriteResult::Executed { succeeded: true, changed: false, results }
         }
         OUTPUTS => WriteResult::ConditionFailed { current: None },
+        UNDONE => WriteResult::Undone(input.read()?),
         tag => return Err(DecodeError::UnknownTag { what: "result", tag }),
     })
 }

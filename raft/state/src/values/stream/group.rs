@@ -220,6 +220,20 @@ impl Stream {
         self.0.range(places).map(|record| StreamEntryId::decode_leading_bytes(&record.bytes()[9..]))
     }
 
+    /// Replaces the times at which consumers were seen and entries delivered.
+    pub(crate) fn shift_delivery_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        let shift = |time| if time == NEVER { NEVER } else { shift(time) };
+        let before = self.clone();
+        for (_, group) in before.groups() {
+            for (name, consumer) in before.consumers(group) {
+                self.touch_consumer(group, name.bytes(), shift(consumer.seen_at));
+            }
+            for (id, pending) in before.pending_entries(before.prefix_range(&number_prefix(PENDING, group.number))) {
+                self.assign_pending(group, id, PendingEntry { delivered_at: shift(pending.delivered_at), ..pending });
+            }
+        }
+    }
+
     /// Assigns an entry to a consumer, replacing any previous owner.
     pub(crate) fn assign_pending(&mut self, group: ConsumerGroup, id: StreamEntryId, pending: PendingEntry) {
         let taken = |consumer| [&number_prefix(CONSUMER_PENDING, consumer), &id.to_bytes()[..]].concat();

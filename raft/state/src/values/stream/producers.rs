@@ -144,16 +144,28 @@ impl Stream {
         if settings.messages_max <= self.prefix_range(&of_producer).len() as u64 {
             self.forget(self.first_note(&of_producer));
         }
-        let note = MessageNote { of, number: settings.added, added_at: now, entry };
+        self.put_note(MessageNote { of, number: settings.added, added_at: now, entry });
+        self.set_producer_settings(ProducerSettings { added: settings.added.saturating_add(1), ..settings });
+    }
+
+    /// Replaces the times at which its messages were added.
+    pub(crate) fn shift_message_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        let before = self.clone();
+        let records = before.0.range(before.prefix_range(&place(BY_AGE, &[])));
+        for note in records.filter_map(|record| MessageNote::decode(record.bytes())) {
+            self.put_note(MessageNote { added_at: shift(note.added_at), ..note });
+        }
+    }
+
+    fn put_note(&mut self, note: MessageNote) {
         for mut record in note.places() {
-            record.put_u128(of.producer);
-            record.put_u128(of.message);
+            record.put_u128(note.of.producer);
+            record.put_u128(note.of.message);
             record.put_u64(note.number);
-            record.put_u64(now.0);
-            record.put_slice(&entry.to_bytes());
+            record.put_u64(note.added_at.0);
+            record.put_slice(&note.entry.to_bytes());
             self.0.upsert_sorted(&record, record.len() - NOTE_BYTES);
         }
-        self.set_producer_settings(ProducerSettings { added: settings.added.saturating_add(1), ..settings });
     }
 
     fn first_note(&self, prefix: &[u8]) -> Option<MessageNote> {

@@ -1,0 +1,69 @@
+//! Which of a pipeline's commands run together, and where (decision 23).
+//!
+//! ```text
+//!   shards of the commands   1 1 2 3 1 4
+//!   in the order sent        one round: one commit across shards, or one read of them all at one instant
+//!   in order per shard       one round: 1 1 1 | 2 | 3 | 4, side by side
+//! ```
+
+use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
+use steadfast_raft::service::cross_shard::CallPlacement;
+
+use super::batch::PipelinedCall;
+use crate::config::PipelineOrder;
+
+/// Writes that change shards at most this often go to one after another: a commit across shards takes three entries in
+/// a row too, and pauses its shards.
+const SHARD_CHANGES_MAX: usize = 2;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundPlanner<F> {
+    pub(super) place: F,
+    pub(super) order: PipelineOrder,
+    /// Whether any script may use any shard.
+    pub(super) scripts_cross: bool,
+    /// Whether commands for different shards may share a batch.
+    pub(super) may_gather: bool,
+}
+
+impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
+    /// Returns the destinations of the first commands, which make up the next round. Shard 0 stands for several shards.
+    pub(super) fn destinations(&self, commands: &[PipelinedCall]) -> Vec<Option<ShardId>> {
+        let Some(first) = commands.first() else { return Vec::new() };
+        let is_unordered = |it: &&PipelinedCall| match self.order {
+            PipelineOrder::Connection => first.part_of.is_some() && it.part_of == first.part_of,
+            PipelineOrder::Shard => !self.scripts_cross || it.call.as_script().is_none(),
+        };
+        let placements = commands.iter().take_while(is_unordered).map(&self.place);
+        let side_by_side: Vec<_> =
+            placements.map_while(|it| if let CallPlacement::Shard(shard) = it { Some(shard) } else { None }).collect();
+        if side_by_side.is_empty() { self.one_batch(commands) } else { side_by_side }
+    }
+
+    /// Plans a round with a single batch, which keeps its commands in order.
+    fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<Option<ShardId>> {
+        let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.part_of.is_none());
+        let commands = &commands[..whole.count().max(1)];
+        let count = if commands[0].writes {
+            commands.iter().rposition(|it| it.writes).map_or(1, |last| last + 1)
+        } else {
+            commands.iter().take_while(|it| !it.writes).count()
+        };
+        let placements: Vec<_> = commands[..count].iter().map(&self.place).collect();
+        let CallPlacement::Shard(first) = placements[0] else {
+            return vec![Some(ShardId::META); if self.may_gather { count } else { 1 }];
+        };
+        let on_first = placements.iter().take_while(|it| **it == placements[0]).count();
+        let is_cheaper_in_turns = || {
+            commands[0].writes
+                && !placements.contains(&CallPlacement::SeveralShards)
+                && placements.windows(2).filter(|pair| pair[0] != pair[1]).count() <= SHARD_CHANGES_MAX
+        };
+        if on_first == count || !self.may_gather || is_cheaper_in_turns() {
+            vec![first; on_first]
+        } else {
+            vec![Some(ShardId::META); count]
+        }
+    }
+}
