@@ -31,7 +31,7 @@ use crate::access::audit::AuditLog;
 use crate::access::token_file::reload_token;
 use crate::config::{PipelineOrder, ServerFlags, ValidatedConfig};
 use crate::diagnostics::DiagnosticsSource;
-use crate::http::{FILES_WANTED, HttpSharedState};
+use crate::http::{AllowedHosts, FILES_WANTED, HttpSharedState};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
 use crate::memcached::MemcachedPort;
 use crate::memory::{self, ClientMemoryPools};
@@ -54,7 +54,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
         die_with_parent(parent)?;
     }
     activate_mutant()?;
-    let has_dev_link = flags.dev_link;
+    let dev_console_port = flags.dev_link;
     let container_bytes = memory::cgroup_limit_bytes();
     let config = ValidatedConfig::load(flags, std::env::vars_os(), container_bytes)?;
     if let Some(limit_bytes) = config.memory_limit_bytes {
@@ -78,7 +78,7 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     if let Some(path) = config.token_file.clone() {
         runtime.spawn(reload_token(path, config.token.clone()));
     }
-    let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads, has_dev_link)));
+    let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads, dev_console_port)));
     drop(others);
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     ended
@@ -133,7 +133,7 @@ async fn serve_node(
     tls: Option<TlsContext>,
     files: Option<u64>,
     threads: RuntimeHandlePool,
-    has_dev_link: bool,
+    dev_console_port: Option<u16>,
 ) -> anyhow::Result<()> {
     let mut stop = StopSignals::new()?;
     ignore_sighup()?;
@@ -183,8 +183,9 @@ async fn serve_node(
         listeners.push(ClientListener::start(socket, server, tls.clone(), node.threads().clone()));
     }
     let mut app = HttpSharedState::new(node.clone(), gate, tls.clone(), (files, memory), ports);
+    app.hosts = Arc::new(AllowedHosts { names: config.host_names(), console_port: dev_console_port });
     app.diagnostics = Arc::new(DiagnosticsSource::new(&config, recommended_file_limit(redis_ports)));
-    let app = Arc::new(if has_dev_link { app.linked_to_dev()? } else { app });
+    let app = Arc::new(if dev_console_port.is_some() { app.linked_to_dev()? } else { app });
     let _sampler = app.start_monitoring();
     listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));
     if config.correctness_probe {

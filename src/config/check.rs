@@ -72,6 +72,8 @@ pub(crate) struct ValidatedConfig {
     pub(crate) seeds: Vec<PeerAddress>,
     /// The node's failure domain, or empty for none. `None`: unchanged.
     pub(crate) zone: Option<String>,
+    /// In lower case.
+    pub(crate) allowed_hosts: Vec<String>,
     /// The cluster token, required of clients and peers.
     pub(crate) token: ClusterToken,
     pub(crate) token_file: Option<PathBuf>,
@@ -182,6 +184,7 @@ impl ConfigLayer {
                 .map_or_else(|| Ok(SENTINEL_NAME_DEFAULT.to_owned()), validate_sentinel_name)?,
             seeds,
             zone,
+            allowed_hosts: parse_allowed_hosts(&self.allowed_hosts.unwrap_or_default())?,
             token,
             token_file: self.token_file.clone(),
             audit_log: self.audit_log,
@@ -422,6 +425,18 @@ fn validate_sentinel_name(name: String) -> Result<String, ConfigError> {
     }
     let allowed = format!("it must be one word of printable ASCII, such as {SENTINEL_NAME_DEFAULT}");
     Err(ConfigError::InvalidValue { key: "sentinel_name", value: name, allowed })
+}
+
+fn parse_allowed_hosts(texts: &[String]) -> Result<Vec<String>, ConfigError> {
+    let parse = |text: &str| {
+        let name = if text == "*" { "" } else { text.strip_prefix("*.").unwrap_or(text) };
+        if text != "*." && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
+            return Ok(text.trim_end_matches('.').to_ascii_lowercase());
+        }
+        let allowed = "it must be a host name without scheme or port, a pattern such as *.example.com, or *".to_owned();
+        Err(ConfigError::InvalidValue { key: "allowed_hosts", value: text.to_owned(), allowed })
+    };
+    texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).map(parse).collect()
 }
 
 fn parse_seeds(texts: &[String]) -> Result<Vec<PeerAddress>, ConfigError> {

@@ -24,6 +24,7 @@ impl ValidatedConfig {
             ("sentinel_name", self.sentinel_name.clone()),
             ("seeds", self.seeds.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
             ("zone", or_empty(self.zone.as_ref())),
+            ("allowed_hosts", self.allowed_hosts.join(",")),
             ("token_file", path(self.token_file.as_ref())),
             ("audit_log", path(self.audit_log.as_ref())),
             ("tls_cert", path(tls.map(|it| &it.cert))),

@@ -105,6 +105,13 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
         "allow listening on non-loopback addresses without a token",
     ),
     setting_with_flag(
+        "allowed_hosts",
+        "none",
+        "name, ...",
+        "further host names under which [web pages](security.md#web-pages) may use a node without a token; \
+         `*.example.com` and `*` match many",
+    ),
+    setting_with_flag(
         "token_file",
         "none",
         "path",

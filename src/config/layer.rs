@@ -45,9 +45,9 @@ pub(crate) struct ServerFlags {
     /// Exit when this parent process exits
     #[arg(long, value_name = "PID", hide = true)]
     pub(crate) parent: Option<i32>,
-    /// Standard input is a socket to `steadfast dev`
-    #[arg(long, hide = true)]
-    pub(crate) dev_link: bool,
+    /// Standard input is a socket to `steadfast dev`, which serves the console at this port
+    #[arg(long, value_name = "PORT", hide = true)]
+    pub(crate) dev_link: Option<u16>,
     #[command(flatten)]
     pub(crate) layer: ConfigLayer,
 }
@@ -110,6 +110,11 @@ pub(crate) struct ConfigLayer {
     #[arg(long, num_args = 0, default_missing_value = "true")]
     #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) insecure: Option<bool>,
+
+    /// Further host names under which web pages may use a node that has no token
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "deserialize_list")]
+    pub(crate) allowed_hosts: Option<Vec<String>>,
 
     /// The cluster token file. Its flag is global.
     #[arg(skip)]
@@ -275,6 +280,7 @@ impl ConfigLayer {
             seeds: self.seeds.or(below.seeds),
             zone: self.zone.or(below.zone),
             insecure: self.insecure.or(below.insecure),
+            allowed_hosts: self.allowed_hosts.or(below.allowed_hosts),
             token_file: self.token_file.or(below.token_file),
             audit_log: self.audit_log.or(below.audit_log),
             tls_cert: self.tls_cert.or(below.tls_cert),

@@ -42,6 +42,14 @@ impl ValidatedConfig {
         flags.layer.merge_over(from_environment).merge_over(from_file).into_config(container_bytes)
     }
 
+    /// Returns the names under which web pages may use this node: those that it advertises, and `allowed_hosts`.
+    pub(crate) fn host_names(&self) -> Vec<String> {
+        let advertised = [&self.http_advertise, &self.peer_advertise].into_iter().chain(&self.redis_advertise);
+        let advertised = advertised.filter_map(|address| address.0.rsplit_once(':'));
+        let advertised = advertised.map(|(host, _)| host.trim_end_matches('.').to_ascii_lowercase());
+        advertised.chain(self.allowed_hosts.iter().cloned()).collect()
+    }
+
     /// Returns the URL scheme advertised to clients. While TLS is optional, some may not trust the CA yet.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.tls.as_ref().is_some_and(|tls| !tls.optional) { "https" } else { "http" }
@@ -299,6 +307,16 @@ mod tests {
         assert_eq!(mib("request_bytes_max = \"10MiB\""), (5, 10));
         assert_config_error(load("value_bytes_max = \"1GiB\""), &["value_bytes_max", "256MiB"]);
         assert_config_error(load("value_bytes_max = \"9MiB\"\nrequest_bytes_max = \"9MiB\""), &["request_bytes_max"]);
+    }
+
+    #[test]
+    fn host_names_are_the_advertised_and_the_allowed_ones() {
+        let flags = ["--advertise-http", "DB1.example:80", "--allowed-hosts", "Cache.example., *.corp"];
+        let names = config_from_flags(&flags).expect("good settings").host_names();
+        assert_eq!(names, ["db1.example", "127.0.0.1", "cache.example", "*.corp"]);
+        for bad in ["cache:7301", "http://cache", "*corp", "a.*"] {
+            assert_config_error(config_from_flags(&["--allowed-hosts", bad]), &["allowed_hosts", bad]);
+        }
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl DevNode {
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
         let memcached = at(400);
-        command.arg(format!("--memcached={memcached}")).arg("--dev-link");
+        command.arg(format!("--memcached={memcached}"));
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
         }
@@ -64,6 +64,11 @@ impl DevNode {
         let endpoint = format!("{scheme}://{http}");
         let process = ServerProcess::new(place.join(format!("n{id}.log")));
         Self { id, endpoint, http, peer, redis, memcached, process, command, link: None, exit: None }
+    }
+
+    /// Links it to dev, and tells it the console's port, where pages reach it as directly as at its own.
+    pub(super) fn link_to_console(&mut self, port: u16) {
+        self.command.arg(format!("--dev-link={port}"));
     }
 
     /// Names its ports that are already in use.

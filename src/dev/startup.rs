@@ -79,7 +79,7 @@ pub(super) async fn prepare_unstarted_cluster(
     access: &DevTokenAndCertPaths,
 ) -> anyhow::Result<DevCluster> {
     let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access);
-    let each: Vec<_> = (1..=shape.nodes).map(make).collect();
+    let mut each: Vec<_> = (1..=shape.nodes).map(make).collect();
     let taken: Vec<_> = each.iter().flat_map(DevNode::describe_port_conflicts).collect();
     if !taken.is_empty() {
         let verb = if taken.len() == 1 { "is" } else { "are" };
@@ -98,6 +98,7 @@ pub(super) async fn prepare_unstarted_cluster(
         client = client.with_token(Token::read(file)?);
     }
     let console = ConsoleProxy::listen(shape.base_port).await.context("cannot listen for the console")?;
+    each.iter_mut().for_each(|node| node.link_to_console(console.address.port()));
     Ok(DevCluster { client, console, nodes: each })
 }
 

@@ -7,6 +7,7 @@ use steadfast_raft::service::Node;
 
 use super::activity::NodeActivity;
 use super::capacity::HttpResourceBudgets;
+use super::host::{AllowedHosts, PlainConnection};
 use super::metrics::HttpMetrics;
 use crate::access::{Authenticator, ClientLogin};
 use crate::dev::link::DevLink;
@@ -27,6 +28,7 @@ pub(crate) struct HttpSharedState {
     pub(super) tls: Option<TlsContext>,
     /// Only under `steadfast dev`.
     pub(super) dev: Option<DevLink>,
+    pub(crate) hosts: Arc<AllowedHosts>,
     pub(crate) diagnostics: Arc<DiagnosticsSource>,
     /// Passed in, because it is made from the routes, one of which serves it.
     pub(super) openapi: fn() -> Bytes,
@@ -39,8 +41,8 @@ pub(super) struct HttpConnectionContext {
     pub(super) draining: DrainSignal,
     /// Signals only that the node is stopping.
     pub(super) stopping: DrainSignal,
-    /// Whether the connection is unencrypted although the node requires TLS.
-    pub(super) lacks_tls: bool,
+    /// `None`: it is encrypted.
+    pub(super) plain: Option<PlainConnection>,
     pub(super) last_login: CachedLogin,
 }
 

@@ -32,6 +32,7 @@ use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};
 use super::body::{PolledFrame, UnreadBodySlot};
 use super::capacity::SMALL_RESPONSE_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
+use super::host::PlainConnection;
 use super::router::respond;
 use crate::listener::{
     AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, ConnectionTableEntry, DrainSignal,
@@ -66,10 +67,12 @@ impl ClientProtocolServer for HttpSharedState {
 
     async fn serve(self: Arc<Self>, socket: AcceptedSocket, slot: ConnectionSlot) {
         self.metrics.connections.inc();
-        let phase = socket.phase.clone();
+        let (phase, remote, local) = (socket.phase.clone(), socket.remote.ip(), socket.local);
         if let Some((stream, lacks_tls)) = socket.configure_and_handshake(HEAD_TIMEOUT, slot.wait_for_eviction()).await
         {
-            serve_requests(stream, lacks_tls, &self, phase, &slot).await;
+            let plain =
+                matches!(stream, MaybeTlsStream::Plain(_)).then_some(PlainConnection { remote, local, lacks_tls });
+            serve_requests(stream, plain, &self, phase, &slot).await;
         }
         self.metrics.connections.dec();
     }
@@ -77,7 +80,7 @@ impl ClientProtocolServer for HttpSharedState {
 
 async fn serve_requests(
     stream: MaybeTlsStream,
-    lacks_tls: bool,
+    plain: Option<PlainConnection>,
     app: &Arc<HttpSharedState>,
     mut phase: watch::Receiver<ShutdownPhase>,
     slot: &ConnectionSlot,
@@ -91,7 +94,7 @@ async fn serve_requests(
         client: Arc::clone(slot),
         draining,
         stopping,
-        lacks_tls,
+        plain,
         last_login: CachedLogin::default(),
     });
     let (answered_in, reader, body_return) = (&phase.clone(), &reader, &UnreadBodySlot::new());

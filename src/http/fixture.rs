@@ -6,14 +6,19 @@ use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::response::Response;
 use http_body_util::BodyExt;
+use steadfast_raft::service::Node;
 use tokio::sync::watch;
 
 use super::app::{CachedLogin, HttpConnectionContext, HttpSharedState};
+use super::host::PlainConnection;
 use super::router::respond;
+use crate::access::Authenticator;
+use crate::access::audit::AuditLog;
 use crate::access::tests::run_with_users;
 use crate::listener::DrainSignal;
 use crate::memory::ClientMemoryPools;
 use crate::resp::RedisPorts;
+use crate::resp::tests::with_node;
 
 /// One connection, on which each request may be of another user, as behind a proxy.
 pub(super) struct HttpTestConnection {
@@ -22,23 +27,31 @@ pub(super) struct HttpTestConnection {
 }
 
 pub(super) fn run_test_on_in_memory_http(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection)) {
-    run_with_users(shards, async |node, gate| {
+    run_with_users(shards, async |node, gate| HttpTestConnection::run(node, gate, test).await);
+}
+
+pub(super) fn run_test_without_token(test: impl AsyncFnOnce(&HttpTestConnection)) {
+    let gate = Authenticator::new(AuditLog::default()).into();
+    with_node(1, async |node| HttpTestConnection::run(node, gate, test).await);
+}
+
+impl HttpTestConnection {
+    async fn run(node: Node, gate: Arc<Authenticator>, test: impl AsyncFnOnce(&Self)) {
         let app = HttpSharedState::new(node, gate, None, (None, ClientMemoryPools::new(None)), RedisPorts::default());
         let (connections, phase) = (&app.capacity.connections, watch::Sender::default());
-        let slot = connections.register([127, 0, 0, 1].into(), connections.acquire_permit_evicting_idle().await);
+        let remote = [127, 0, 0, 1].into();
+        let slot = connections.register(remote, connections.acquire_permit_evicting_idle().await);
         let draining = DrainSignal::new(phase.subscribe(), None);
         let caller = HttpConnectionContext {
             client: Arc::clone(&slot),
             stopping: draining.clone(),
             draining,
-            lacks_tls: false,
+            plain: Some(PlainConnection { remote, local: (remote, 7301).into(), lacks_tls: false }),
             last_login: CachedLogin::default(),
         };
-        test(&HttpTestConnection { app: app.into(), caller: caller.into() }).await;
-    });
-}
+        test(&Self { app: app.into(), caller: caller.into() }).await;
+    }
 
-impl HttpTestConnection {
     pub(super) async fn send_request(&self, user: Option<&str>, line: &str, body: &str) -> Response {
         let (method, target) = line.split_once(' ').unwrap();
         let media = if target == "/v1/import" { "application/x-ndjson" } else { "application/json" };

@@ -15,7 +15,7 @@
 //!   console/    the web console's files
 //!   activity    the last hour, and slow requests
 //!   peers       another node's response, over the peer connection
-//!   head auth query body upload              reading requests
+//!   head host auth query body upload         reading requests
 //!   metrics     request and process metrics
 //!   app route capacity response problem/     what handlers take and return
 //! ```
@@ -35,6 +35,7 @@ use self::activity::NodeActivity;
 pub(crate) use self::app::HttpSharedState;
 pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
+pub(crate) use self::host::AllowedHosts;
 use self::metrics::HttpMetrics;
 use crate::access::Authenticator;
 use crate::dev::link::DevLink;
@@ -56,6 +57,7 @@ mod events;
 #[cfg(test)]
 mod fixture;
 mod head;
+mod host;
 mod kv;
 mod list;
 mod metrics;
@@ -95,6 +97,7 @@ impl HttpSharedState {
             capacity,
             tls,
             dev: None,
+            hosts: Arc::default(),
             diagnostics: Arc::default(),
             openapi: openapi::openapi_document,
         }

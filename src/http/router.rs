@@ -208,8 +208,11 @@ async fn authorize_and_dispatch(
     mut request: Request,
 ) -> HttpHandlerResult {
     head::check_head_limits(request.uri(), request.headers())?;
+    if let Some(connection) = caller.plain.filter(|_| !app.node.token().is_set()) {
+        app.hosts.check(request.headers(), connection)?;
+    }
     // A kubelet or a load balancer has no client certificate, and a probe has no secret.
-    if caller.lacks_tls && !route.is_some_and(HttpRoute::is_public) {
+    if caller.plain.is_some_and(|it| it.lacks_tls) && !route.is_some_and(HttpRoute::is_public) {
         let detail = "this node accepts only HTTPS; this request was sent unencrypted";
         return Err(ErrorCode::TlsRequired.with_detail(detail));
     }

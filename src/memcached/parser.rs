@@ -173,6 +173,10 @@ impl RequestParser for MemcachedParser {
         }
     }
 
+    fn browser_error() -> FatalRequest {
+        MemcachedRequest::default().refused(MemcachedError::UnknownCommand).into()
+    }
+
     fn request_memory_bytes(request: &Self::Request) -> usize {
         let flags_bytes = if let Format::Meta { flags } = &request.format { flags.len() } else { 0 };
         REQUEST_OVERHEAD_BYTES + request.value.len() + flags_bytes

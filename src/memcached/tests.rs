@@ -205,6 +205,18 @@ fn namespace_limits_hold_for_values_and_touches() {
 }
 
 #[test]
+fn nothing_that_a_browser_sends_is_executed() {
+    with_node(1, async |node| {
+        let port = open_port(&node, None);
+        for opening in ["gets / HTTP/1.1|Host: a||", "delete /k HTTP/1.1|Host: a||", "\x16\x03\x01|"] {
+            let responses = MemcachedTestClient::connect(&port).run(&format!("{opening}set k 0 0 1|v|")).await;
+            assert_eq!(responses, "ERROR|");
+            MemcachedTestClient::connect(&port).check("mg k v|", "EN|").await;
+        }
+    });
+}
+
+#[test]
 fn request_of_unknown_length_closes_its_connection_and_changes_nothing() {
     with_node(1, async |node| {
         let port = open_port(&node, None);

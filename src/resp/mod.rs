@@ -4,6 +4,7 @@
 //!   connection   bytes -> commands -> replies -> bytes       one task per client
 //!     parser       bytes -> arguments
 //!     wire         the socket and its buffers
+//!     opening      refuses what a web page has made a browser send
 //!     recycle      the buffers that are kept between commands
 //!     dispatch     decides how each command runs
 //!     session      the connection's state
@@ -65,6 +66,7 @@ mod counters;
 mod dispatch;
 mod metrics;
 mod monitor;
+mod opening;
 mod parser;
 mod pipeline;
 mod pop;

@@ -110,6 +110,10 @@ impl RequestParser for RespParser {
         }
     }
 
+    fn browser_error() -> RespProtocolError {
+        RespProtocolError::Invalid("this is no HTTP port")
+    }
+
     fn request_memory_bytes(request: &RespRequest) -> usize {
         if let RespRequest::Command(args) = request { args_memory_bytes(args) } else { 0 }
     }

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::capacity::ConnectionMemory;
 use super::clients::{RedisClientDisconnected, RedisClientInfo};
+use super::opening::{Opening, classify_opening};
 use super::recycle::recycle_buffer;
 use super::reply::ReplyBuffer;
 use crate::listener::{
@@ -49,6 +50,9 @@ pub(crate) trait RequestParser {
         room_bytes: usize,
     ) -> Result<Option<Self::Request>, Self::Error>;
 
+    /// Returns what ends a connection that a [browser has opened](super::opening).
+    fn browser_error() -> Self::Error;
+
     /// Returns the memory that a request takes until it has run.
     fn request_memory_bytes(request: &Self::Request) -> usize;
 
@@ -75,6 +79,8 @@ pub(crate) struct BufferedRedisConnection<S> {
     pub(super) read_at: Instant,
     /// Whether reading has ended: the node is stopping, and all replies are sent.
     is_done: bool,
+    /// What its first bytes have shown.
+    opening: Opening,
     closes_on_timeout: bool,
 }
 
@@ -96,6 +102,7 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
             has_written: false,
             read_at: Instant::now(),
             is_done: false,
+            opening: Opening::Incomplete,
             closes_on_timeout,
         }
     }
@@ -113,6 +120,14 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         needs_login: bool,
         requests: &mut Vec<P::Request>,
     ) -> Result<(), P::Error> {
+        if self.opening == Opening::Incomplete {
+            self.opening = classify_opening(&self.input);
+        }
+        match self.opening {
+            Opening::Incomplete => return Ok(()),
+            Opening::Browser => return Err(P::browser_error()),
+            Opening::Client => {}
+        }
         let (most, had_input) = (if needs_login { 1 } else { limits::BATCH_CALLS_MAX }, !self.input.is_empty());
         while requests.len() < most {
             let room_bytes = self.memory.spare_command_bytes();

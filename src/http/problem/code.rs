@@ -245,9 +245,9 @@ error_codes! {
         advice: "`steadfast user list`, `steadfast role list`",
         hint: "an administrator can check its permissions with `steadfast user list` and \
             `steadfast role list`";
-    /// a cross-origin browser request
+    /// a cross-origin browser request, or a page under an unknown host name
     ForeignOrigin = "foreign-origin", 403, "Cross-origin request refused",
-        advice: "send it from a program, or from the same origin",
+        advice: "send it from a program or from the same origin, or add the name to `allowed_hosts`",
         hint: "send it from a program, or from the same origin; a proxy must preserve the Host \
             header";
     /// the cluster is bootstrapping

@@ -217,6 +217,17 @@ fn a_subscription_ends_when_its_user_loses_the_command() {
 }
 
 #[test]
+fn nothing_that_a_browser_sends_is_executed() {
+    with_port(1, async |port| {
+        for opening in ["SET /k HTTP/1.1\r\nHost: a\r\n", "\x16\x03\x01\r\nSET /k 1\r\n"] {
+            let reply = RespTestClient::connect(&port).run_and_quit(opening).await;
+            assert_eq!(reply, "-ERR Protocol error: this is no HTTP port\\r\\n");
+            assert_eq!(RespTestClient::connect(&port).run_inline("EXISTS /k").await, ":0");
+        }
+    });
+}
+
+#[test]
 fn tracking_reveals_no_forbidden_key() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
