@@ -171,14 +171,14 @@ async fn serve_node(
             number,
             resp::RedisPortSettings { cluster, ..settings },
         );
-        let port = Arc::new(configure_redis_port(port, &config, cluster.is_none()));
+        let port = configure_redis_port(port, &config, cluster.is_none());
         listeners.push(ClientListener::start(socket, Arc::clone(&port), tls.clone(), node.threads().clone()));
         ports.0.push(port);
     }
     if let Some((socket, number)) = memcached {
         let port =
             resp::RedisPortState::for_protocol(ClientProtocol::Memcached, &node, Arc::clone(&gate), number, settings);
-        let server = Arc::new(MemcachedPort(configure_redis_port(port, &config, false).into()));
+        let server = Arc::new(MemcachedPort(configure_redis_port(port, &config, false)));
         ports.0.push(Arc::clone(&server.0));
         listeners.push(ClientListener::start(socket, server, tls.clone(), node.threads().clone()));
     }
@@ -213,7 +213,7 @@ fn configure_redis_port(
     mut port: resp::RedisPortState,
     config: &ValidatedConfig,
     is_plain: bool,
-) -> resp::RedisPortState {
+) -> Arc<resp::RedisPortState> {
     port.splits_multi_key = config.redis_split_multi_key;
     if config.pipeline_order == PipelineOrder::Shard {
         port.order = PipelineOrder::Shard;
@@ -221,6 +221,10 @@ fn configure_redis_port(
     port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
     if let Some(address) = config.redis_advertise.as_ref().filter(|_| is_plain) {
         port.start_sentinel(&config.sentinel_name, &address.0);
+    }
+    let port = Arc::new(port);
+    if is_plain {
+        port.answer_peers();
     }
     port
 }

@@ -46,7 +46,9 @@ impl AllowedHosts {
             return Ok(());
         }
         let detail = format!("this node has no token, so it serves no web page under the unknown host name {name:?}");
-        let hint = format!("if that name is yours, start the node with --allowed-hosts {name} (allowed_hosts)");
+        let hint = format!(
+            "if that name is yours, add it to allowed_hosts: --allowed-hosts, or STEADFAST_ALLOWED_HOSTS={name}"
+        );
         Err(ErrorCode::ForeignOrigin.with_hint(detail, hint))
     }
 

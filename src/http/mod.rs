@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use steadfast_raft::service::Node;
+use steadfast_raft::service::inspect::InspectionTopic;
 use steadfast_raft::sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;
@@ -106,7 +107,10 @@ impl HttpSharedState {
     /// Starts to sample the node's activity, and to answer other nodes' questions about it.
     pub(crate) fn start_monitoring(self: &Arc<Self>) -> Task<()> {
         let app = Arc::downgrade(self);
-        self.node.set_inspection_handler(Box::new(move |target| Box::pin(router::answer_peer(app.upgrade(), target))));
+        self.node.set_inspection_handler(
+            InspectionTopic::Http,
+            Box::new(move |target| Box::pin(router::answer_peer(app.upgrade(), target))),
+        );
         let (activity, node) = (Arc::clone(&self.activity), self.node.clone());
         spawn(async move { activity.run_sampler(node).await })
     }

@@ -1,6 +1,6 @@
 //! The registry of connected clients, as in `CLIENT LIST`, and how to close their connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -16,6 +16,7 @@ use steadfast_state::failure::Failure;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::client_id::{ClientIdRange, NUMBER_MAX};
 use super::reply::{report_reply, too_many_args_error};
 use super::tracking::inbox::InvalidationInbox;
 use crate::access::DEFAULT_USER;
@@ -25,19 +26,24 @@ use crate::access::DEFAULT_USER;
 #[error("the client has gone")]
 pub(crate) struct RedisClientDisconnected;
 
+/// For how long after its last `INFO` or `PING` a client counts as watching the node.
+const POLLING_GAP_MAX_MS: u64 = 2_000;
+
 type ClientFilter = Box<dyn Fn(&RedisClientInfo) -> bool>;
 
 #[derive(Debug)]
 pub(crate) struct RedisClientRegistry {
     /// Times are counted from here, in milliseconds.
     began: Instant,
+    /// By number.
     connected: Mutex<BTreeMap<u64, Arc<RedisClientInfo>>>,
-    last_id: AtomicU64,
+    accepted: AtomicU64,
 }
 
 #[derive(Debug)]
 pub(crate) struct RedisClientInfo {
-    pub(super) id: u64,
+    /// The last part of its [id](super::client_id). The others are known only once the node is in a cluster.
+    pub(super) number: u64,
     address: SocketAddr,
     local: SocketAddr,
     connected_at: u64,
@@ -60,6 +66,7 @@ pub(crate) struct RedisClientDetails {
     pub(super) protocol: u8,
     pub(super) db: Database,
     pub(super) command: &'static str,
+    pub(super) allows_stale_reads: bool,
     /// How many channels, patterns and shard channels it listens to.
     pub(super) subscriptions: [usize; 3],
     pub(super) block_state: ClientBlockState,
@@ -77,15 +84,21 @@ pub(super) enum ClientBlockState {
 
 impl Default for RedisClientRegistry {
     fn default() -> Self {
-        Self { began: Instant::now(), connected: Mutex::default(), last_id: AtomicU64::new(0) }
+        Self { began: Instant::now(), connected: Mutex::default(), accepted: AtomicU64::new(0) }
     }
 }
 
 impl RedisClientRegistry {
     pub(crate) fn register(&self, address: SocketAddr, local: SocketAddr) -> Arc<RedisClientInfo> {
-        let now = self.now_ms();
+        let (now, mut connected) = (self.now_ms(), self.lock_clients());
+        let number = loop {
+            let number = self.accepted.fetch_add(1, Relaxed) % NUMBER_MAX + 1;
+            if !connected.contains_key(&number) {
+                break number;
+            }
+        };
         let client = Arc::new(RedisClientInfo {
-            id: self.last_id.fetch_add(1, Relaxed) + 1,
+            number,
             address,
             local,
             connected_at: now,
@@ -96,16 +109,16 @@ impl RedisClientRegistry {
             wakeup: Notify::new(),
             invalidations: InvalidationInbox::default(),
         });
-        self.lock_clients().insert(client.id, Arc::clone(&client));
+        connected.insert(number, Arc::clone(&client));
         client
     }
 
     pub(super) fn unregister(&self, client: &RedisClientInfo) {
-        self.lock_clients().remove(&client.id);
+        self.lock_clients().remove(&client.number);
     }
 
-    pub(super) fn find(&self, id: u64) -> Option<Arc<RedisClientInfo>> {
-        self.lock_clients().get(&id).cloned()
+    pub(super) fn find(&self, id: u64, ids: ClientIdRange) -> Option<Arc<RedisClientInfo>> {
+        self.lock_clients().get(&ids.number(id)?).cloned()
     }
 
     pub(crate) fn connected_count(&self) -> usize {
@@ -113,22 +126,39 @@ impl RedisClientRegistry {
     }
 
     pub(crate) fn connections_ever_accepted(&self) -> u64 {
-        self.last_id.load(Relaxed)
+        self.accepted.load(Relaxed)
     }
 
     /// Closes each connection once its pending replies are sent.
     pub(super) fn close_all_gracefully(&self) {
-        for client in self.lock_clients().values() {
-            client.must_close.store(true, Relaxed);
-            client.wakeup.notify_one();
-        }
+        self.close_gracefully(|_| true);
+    }
+
+    /// Does the same for the clients that are subscribed or blocked, and so would never notice a lost majority.
+    pub(super) fn close_waiting(&self) {
+        self.close_gracefully(|client| client.lock_details().is_waiting());
+    }
+
+    /// Does the same for all but those that read stale data or watch the node itself.
+    pub(super) fn close_users_of_majority(&self) {
+        let now = self.now_ms();
+        self.close_gracefully(|client| {
+            let (details, idle_ms) = (client.lock_details(), now.saturating_sub(client.last_request_at.load(Relaxed)));
+            let is_polling = matches!(details.command, "INFO" | "PING") && idle_ms < POLLING_GAP_MAX_MS;
+            details.is_waiting() || !(details.allows_stale_reads || is_polling || details.command == "MONITOR")
+        });
+    }
+
+    fn close_gracefully(&self, is_meant: impl Fn(&RedisClientInfo) -> bool) {
+        self.lock_clients().values().filter(|client| is_meant(client)).for_each(|client| client.close_gracefully());
     }
 
     pub(crate) fn touch_last_request_time(&self, client: &RedisClientInfo) {
         client.last_request_at.store(self.now_ms(), Relaxed);
     }
 
-    pub(super) fn client_list(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
+    /// Returns the lines of `CLIENT LIST`.
+    pub(super) fn list(&self, args: &[Bytes], ids: ClientIdRange) -> Result<String, Failure> {
         let wanted = match args {
             [] => None,
             [what, of] if what.eq_ignore_ascii_case(b"TYPE") => {
@@ -140,11 +170,11 @@ impl RedisClientRegistry {
                 }
                 let connected = self.lock_clients();
                 let alike = connected.values().filter(|client| client.client_type().as_bytes() == of);
-                Some(alike.map(|client| client.id).collect())
+                Some(alike.map(|client| ids.id(client.number)).collect())
             }
             [what, numbers @ ..] if what.eq_ignore_ascii_case(b"ID") && !numbers.is_empty() => {
                 let numbers = numbers.iter().map(|it| parse_integer(it).map(i64::cast_unsigned));
-                let numbers = numbers.collect::<Option<Vec<_>>>();
+                let numbers = numbers.collect::<Option<BTreeSet<_>>>();
                 Some(numbers.ok_or("Invalid client ID")?)
             }
             _ => return Err(SYNTAX_ERROR),
@@ -152,11 +182,11 @@ impl RedisClientRegistry {
         let now = self.now_ms();
         let mut lines = String::new();
         for client in self.lock_clients().values() {
-            if wanted.as_ref().is_none_or(|wanted| wanted.contains(&client.id)) {
-                client.write_info_line(now, &mut lines);
+            if wanted.as_ref().is_none_or(|wanted| wanted.contains(&ids.id(client.number))) {
+                client.write_info_line(ids, now, &mut lines);
             }
         }
-        Ok(report_reply(&lines))
+        Ok(lines)
     }
 
     pub(super) fn client_views(&self, protocol: ClientProtocol) -> Vec<ClientView> {
@@ -177,22 +207,21 @@ impl RedisClientRegistry {
         self.lock_clients().values().map(view).collect()
     }
 
-    pub(super) fn client_info(&self, client: &RedisClientInfo) -> RedisReply {
+    pub(super) fn client_info(&self, client: &RedisClientInfo, ids: ClientIdRange) -> RedisReply {
         let mut line = String::new();
-        client.write_info_line(self.now_ms(), &mut line);
+        client.write_info_line(ids, self.now_ms(), &mut line);
         report_reply(&line)
     }
 
-    /// Handles `CLIENT KILL` sent by `me`.
-    pub(super) fn client_kill(&self, args: &[Bytes], me: &RedisClientInfo) -> Result<RedisReply, Failure> {
+    /// Runs the `CLIENT KILL` of the client with the id `caller`, and returns how many it has closed.
+    pub(super) fn kill(&self, args: &[Bytes], ids: ClientIdRange, caller: u64) -> Result<u64, Failure> {
         if args.is_empty() {
             return Err(subcommand_arity_error("CLIENT", b"KILL"));
         }
         if let [address] = args {
             let connected = self.lock_clients();
             let found = connected.values().find(|it| it.address.to_string().as_bytes() == address);
-            found.ok_or("No such client")?.abort();
-            return Ok(RedisReply::Done);
+            return Ok(found.inspect(|client| client.abort()).is_some().into());
         }
         let (filters, rest) = args.as_chunks();
         if !rest.is_empty() {
@@ -205,7 +234,7 @@ impl RedisClientRegistry {
             is_meant.push(match what.to_ascii_uppercase().as_slice() {
                 b"ID" => {
                     let of = parse_client_id(&of).ok_or("client-id should be greater than 0")?;
-                    Box::new(move |client| client.id == of)
+                    Box::new(move |client| ids.id(client.number) == of)
                 }
                 b"MAXAGE" => {
                     let seconds = parse_integer(&of).and_then(|it| u64::try_from(it).ok()).filter(|it| 0 < *it);
@@ -234,13 +263,14 @@ impl RedisClientRegistry {
         }
         let connected = self.lock_clients();
         let meant = connected.values().filter(|client| {
-            let is_spared = spares_me && client.id == me.id;
+            let is_spared = spares_me && ids.id(client.number) == caller;
             !is_spared && is_meant.iter().all(|is_meant| is_meant(client))
         });
-        Ok(RedisReply::Integer(meant.map(|client| client.abort()).count().try_into().unwrap_or(i64::MAX)))
+        Ok(meant.map(|client| client.abort()).count() as u64)
     }
 
-    pub(super) fn client_unblock(&self, args: &[Bytes]) -> Result<RedisReply, Failure> {
+    /// Runs `CLIENT UNBLOCK`, and returns whether that client was waiting here.
+    pub(super) fn unblock(&self, args: &[Bytes], ids: ClientIdRange) -> Result<bool, Failure> {
         let (of, reply) = match args {
             [of] => (of, RedisReply::Nil),
             [of, how] if how.eq_ignore_ascii_case(b"TIMEOUT") => (of, RedisReply::Nil),
@@ -253,8 +283,8 @@ impl RedisClientRegistry {
             _ => return Err(too_many_args_error("CLIENT", b"UNBLOCK")),
         };
         let of = parse_integer(of).ok_or(NOT_AN_INTEGER)?;
-        let of = u64::try_from(of).ok().and_then(|of| self.find(of));
-        Ok(RedisReply::Integer(of.is_some_and(|client| client.unblock(reply)).into()))
+        let of = u64::try_from(of).ok().and_then(|of| self.find(of, ids));
+        Ok(of.is_some_and(|client| client.unblock(reply)))
     }
 
     fn now_ms(&self) -> u64 {
@@ -263,6 +293,12 @@ impl RedisClientRegistry {
 
     fn lock_clients(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<RedisClientInfo>>> {
         self.connected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl RedisClientDetails {
+    fn is_waiting(&self) -> bool {
+        self.subscriptions != [0; 3] || self.block_state == ClientBlockState::Blocked
     }
 }
 
@@ -285,7 +321,22 @@ impl RedisClientInfo {
         self.wakeup.notify_one();
     }
 
-    fn is_aborted(&self) -> bool {
+    /// Closes its connection once its pending replies are sent.
+    pub(super) fn close_gracefully(&self) {
+        self.must_close.store(true, Relaxed);
+        self.wakeup.notify_one();
+    }
+
+    /// Tells it that an invalidation has not reached the client with this id. RESP2 has no message for that.
+    pub(super) fn report_broken_redirect(&self, id: u64) {
+        if self.lock_details().protocol == 3 {
+            self.invalidations.add_broken_redirect(id);
+        } else {
+            self.close_gracefully();
+        }
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
         self.is_aborted.load(Relaxed)
     }
 
@@ -343,8 +394,8 @@ impl RedisClientInfo {
         waits
     }
 
-    fn write_info_line(&self, now: u64, out: &mut String) {
-        let Self { id: number, address, local, .. } = self;
+    fn write_info_line(&self, ids: ClientIdRange, now: u64, out: &mut String) {
+        let (id, Self { address, local, .. }) = (ids.id(self.number), self);
         let (age, idle) =
             (now.saturating_sub(self.connected_at), now.saturating_sub(self.last_request_at.load(Relaxed)));
         let RedisClientDetails {
@@ -355,6 +406,7 @@ impl RedisClientInfo {
             protocol,
             db,
             command,
+            allows_stale_reads: _,
             subscriptions,
             block_state,
             tracking_redirect,
@@ -372,7 +424,7 @@ impl RedisClientInfo {
         };
         writeln!(
             out,
-            "id={number} addr={address} laddr={local} name={} age={} idle={} flags={flag} db={db} sub={sub} psub={psub} \
+            "id={id} addr={address} laddr={local} name={} age={} idle={} flags={flag} db={db} sub={sub} psub={psub} \
              ssub={ssub} cmd={} user={user} redir={redirect} resp={protocol} lib-name={} lib-ver={}",
             name.escape_ascii(),
             age / 1_000,
@@ -421,24 +473,31 @@ mod tests {
     async fn client_list_and_kill_apply_their_filters() {
         let clients = RedisClientRegistry::default();
         let [me, other, third] = [1, 2, 3].map(|port| register_client(&clients, port));
-        let listed = |text| {
-            let RedisReply::Verbatim(lines) = clients.client_list(&split_args(text))? else { panic!("a text") };
-            Ok::<_, Failure>(lines.iter().filter(|byte| **byte == b'\n').count())
-        };
+        let ids = ClientIdRange::default();
+        let listed = |text| clients.list(&split_args(text), ids).map(|lines| lines.lines().count());
         assert_eq!((listed(""), listed("ID 1 3 7"), listed("TYPE replica")), (Ok(3), Ok(2), Ok(0)));
         assert!(listed("TYPE x").is_err() && listed("ID x").is_err() && listed("X").is_err());
-        let kill = |text| clients.client_kill(&split_args(text), &me);
-        assert_eq!(kill("127.0.0.1:9"), Err("No such client".into()));
-        assert_eq!(kill("ID 2 ADDR 127.0.0.1:3"), Ok(RedisReply::Integer(0)));
-        assert_eq!(kill("MAXAGE 5"), Ok(RedisReply::Integer(0)));
+        let kill = |text| clients.kill(&split_args(text), ids, me.number);
+        assert_eq!(kill("127.0.0.1:9"), Ok(0));
+        assert_eq!(kill("ID 2 ADDR 127.0.0.1:3"), Ok(0));
+        assert_eq!(kill("MAXAGE 5"), Ok(0));
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!(kill("MAXAGE 5 ID 2"), Ok(RedisReply::Integer(1)));
-        assert_eq!(kill("ID 2"), Ok(RedisReply::Integer(1)));
+        assert_eq!(kill("MAXAGE 5 ID 2"), Ok(1));
+        assert_eq!(kill("ID 2"), Ok(1));
         assert_eq!([me.is_aborted(), other.is_aborted(), third.is_aborted()], [false, true, false]);
-        assert_eq!(kill("TYPE normal"), Ok(RedisReply::Integer(3 - 1)));
-        assert_eq!(kill("LADDR 127.0.0.1:7501 SKIPME no"), Ok(RedisReply::Integer(3)));
+        assert_eq!(kill("TYPE normal"), Ok(3 - 1));
+        assert_eq!(kill("LADDR 127.0.0.1:7501 SKIPME no"), Ok(3));
         assert!(kill("ID 0").is_err() && kill("NAME x").is_err() && kill("").is_err());
         clients.unregister(&other);
         assert_eq!((clients.connected_count(), clients.connections_ever_accepted()), (2, 3));
+    }
+
+    #[tokio::test]
+    async fn numbers_wrap_around_and_skip_those_in_use() {
+        let clients = RedisClientRegistry::default();
+        let first = register_client(&clients, 1);
+        clients.accepted.store(NUMBER_MAX - 1, Relaxed);
+        let later = [2, 3].map(|port| register_client(&clients, port).number);
+        assert_eq!((first.number, later), (1, [NUMBER_MAX, 2]));
     }
 }

@@ -39,6 +39,10 @@ where
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
+        if client.must_close() && port.is_cut_off() {
+            // Closing a socket with unread bytes resets it, which can lose the last replies.
+            wire.shutdown_and_discard_input().await;
+        }
     }
 }
 
@@ -91,6 +95,9 @@ where
         }
         let deadline = session.login_deadline;
         if !wire.replies.is_empty() {
+            if wire.replies.has_timed_out && !session.allows_stale_reads && port.is_cut_off() {
+                wire.client.close_gracefully();
+            }
             wire.unmask_errors_if_pipeline_ends(parser.is_idle()).await;
             with_login_deadline(deadline, || wire.send_replies(0)).await?;
         } else if was_silent && wire.stream.has_overflowed() {
@@ -108,7 +115,7 @@ where
 }
 
 /// Waits for what the parser lacks, memory or input, or for a message to push.
-async fn wait_for_input<S: AsyncRead + Unpin>(
+async fn wait_for_input<S: AsyncRead + AsyncWrite + Unpin>(
     wire: &mut BufferedRedisConnection<S>,
     session: &mut RedisSession,
     parser: &RespParser,
@@ -119,7 +126,13 @@ async fn wait_for_input<S: AsyncRead + Unpin>(
     let has_messages = session.buffer_pubsub_messages(&mut wire.replies);
     let is_between_commands = parser.is_idle() && wire.is_input_consumed();
     let started = Instant::now();
-    let bytes = wire.read_input(parser.missing_bytes(), pin!(session.wait_for_pubsub_messages(has_messages))).await?;
+    let read = wire.read_input(parser.missing_bytes(), pin!(session.wait_for_pubsub_messages(has_messages))).await;
+    if read.is_err() && session.client.must_close() {
+        // A library may reconnect without telling the cache that relies on it.
+        session.buffer_invalidations(&mut wire.replies);
+        wire.send_replies(0).await?;
+    }
+    let bytes = read?;
     let now = Instant::now();
     if 0 < bytes {
         wire.read_at = now;

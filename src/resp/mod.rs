@@ -19,6 +19,9 @@
 //!     tracking     invalidations for the client's cache
 //!   port         state shared by connections
 //!     clients      connected clients
+//!     client_id    their ids
+//!     peers        the clients of other nodes
+//!       question   what nodes ask each other about those
 //!     capacity     memory budgets for requests, replies and open transactions
 //!     counters     call counts and latencies
 //!     slow_commands  SLOWLOG, LATENCY
@@ -57,6 +60,7 @@ use crate::tls::MaybeTlsStream;
 mod backlog;
 mod batch;
 mod capacity;
+mod client_id;
 mod clients;
 mod cluster;
 mod command;
@@ -68,10 +72,12 @@ mod metrics;
 mod monitor;
 mod opening;
 mod parser;
+mod peers;
 mod pipeline;
 mod pop;
 mod port;
 mod publish;
+mod question;
 mod recycle;
 mod reply;
 mod round;

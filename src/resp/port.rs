@@ -16,6 +16,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::capacity::RedisPortMemoryBudgets;
+use super::client_id::ClientIdRange;
 use super::clients::{RedisClientInfo, RedisClientRegistry};
 use super::cluster::HttpToRedisClusterPortOffset;
 use super::counters::PerThreadCounters;
@@ -23,6 +24,7 @@ use super::monitor::MonitorRegistry;
 use super::reply;
 use super::sentinel::Sentinel;
 use super::slow_commands::{SlowCommands, SlowlogSettings};
+use super::tracking::redirect::RemoteRedirects;
 use super::tracking::table::TrackingTable;
 use super::traffic::TrafficCounters;
 use crate::access::Authenticator;
@@ -64,6 +66,7 @@ pub(crate) struct RedisPortState {
     pub(super) wait_queues: Arc<BlockedClientQueues>,
     pub(super) capacity: Arc<RedisPortMemoryBudgets>,
     pub(super) tracking: Arc<TrackingTable>,
+    pub(super) redirects: RemoteRedirects,
     pub(super) timeout: RedisTimeout,
     /// Whether `MSET` and the like are [split](super::split) although they could be atomic.
     pub(crate) splits_multi_key: bool,
@@ -115,6 +118,7 @@ impl RedisPortState {
             connections,
             wait_queues: BlockedClientQueues::new(node.with_forwarding(route), waits_max, timeout.duration),
             tracking: TrackingTable::new(&capacity, memory.limit_bytes),
+            redirects: RemoteRedirects::new(&capacity),
             capacity,
             timeout,
             splits_multi_key: false,
@@ -140,7 +144,16 @@ impl RedisPortState {
 
     /// Serves Sentinel clients that ask for the master `name`. They reach this port at `address`.
     pub(crate) fn start_sentinel(&mut self, name: &str, address: &str) {
-        self.sentinel = Some(Sentinel::start(&self.node, name, address));
+        self.sentinel = Some(Sentinel::start(&self.node, name, address, &self.clients));
+    }
+
+    /// Whether it sends clients away, because the node has lost its majority.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.sentinel.is_some() && self.node.is_cut_off()
+    }
+
+    pub(super) fn client_ids(&self) -> ClientIdRange {
+        ClientIdRange::new(self.node.id(), self.node.boot(), self.cluster.is_some())
     }
 
     pub(super) fn slow_commands(&self) -> MutexGuard<'_, SlowCommands> {

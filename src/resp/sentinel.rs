@@ -1,24 +1,32 @@
 //! Redis Sentinel's view of the cluster, which lets a plain client outlive its node (decision 22).
 //!
-//! Every node is a Sentinel, and names as the master the leader of the first shard, so that all agree. Any node
-//! accepts every command, so this is only a hint, and while there is no leader a node names itself. A node that cannot
-//! reach a quorum names none, and clients ask the next one.
+//! Every node is a Sentinel, and names the master that the cluster map has. It keeps confirming that map with a
+//! majority, and names none without one, so that clients ask the next node. Until all nodes run 0.4 the map has no
+//! master, and the first shard's leader is named, as 0.3 does.
+//!
+//! Clients ask for the master again only once their connection ends, and nothing tells theirs from others. So a node
+//! that has lost its majority closes all connections that need one.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime::spawn;
 use steadfast_state::permissions::SWITCH_MASTER_CHANNEL;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::clients::RedisClientRegistry;
 use super::cluster::split_host_port;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a master that does not lead goes unannounced, so that an election moves clients once.
-const ELECTION_WAIT: Duration = Duration::from_secs(3);
+/// For how many election timeouts a node may miss its majority. An election takes up to two.
+const TIMEOUTS_UNCONFIRMED_MAX: u32 = 5;
+/// For how many a client's question waits for a master, so that it sees a failover as a pause.
+const TIMEOUTS_WAITED_MAX: u32 = 3;
+/// How often a node without a majority closes the subscribed and blocked connections that were made since.
+const CLOSE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Sentinel {
@@ -27,6 +35,8 @@ pub(super) struct Sentinel {
     pub(super) name: String,
     /// Whether a client has sent `SENTINEL`.
     was_asked: AtomicBool,
+    /// When a majority last confirmed the map.
+    confirmed_at: Mutex<Option<Instant>>,
 }
 
 /// A node with a plain Redis port.
@@ -44,30 +54,49 @@ pub(super) struct SentinelInstance {
 pub(super) struct SentinelView {
     pub(super) instances: Vec<SentinelInstance>,
     pub(super) master: Option<SentinelInstance>,
-    is_master_leader: bool,
+    /// Counts the masters so far.
+    pub(super) epoch: u64,
     /// How many of the first shard's replicas are a majority.
     pub(super) quorum: usize,
 }
 
 impl Sentinel {
     /// Advertises this node's `host:port` to its peers, and announces changes for as long as the result lives.
-    pub(super) fn start(node: &Node, name: &str, address: &str) -> Arc<Self> {
+    pub(super) fn start(node: &Node, name: &str, address: &str, clients: &Arc<RedisClientRegistry>) -> Arc<Self> {
         node.advertise_redis_address(address.to_owned());
-        let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), was_asked: AtomicBool::new(false) });
+        let (was_asked, confirmed_at) = Default::default();
+        let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), was_asked, confirmed_at });
+        drop(spawn(watch_majority(Arc::downgrade(&sentinel), Arc::clone(clients))));
         drop(spawn(announce_changes(Arc::downgrade(&sentinel))));
         sentinel
     }
 
-    pub(super) fn view_for_client(&self) -> SentinelView {
+    /// Returns the view, after a short wait if a master is likely to be named soon.
+    pub(super) async fn view_for_client(&self) -> SentinelView {
         self.was_asked.store(true, Relaxed);
-        self.view()
+        let deadline = Instant::now() + TIMEOUTS_WAITED_MAX * self.node.tuning().election_max;
+        loop {
+            let view = self.view().unwrap_or_default();
+            let is_hopeless = self.node.is_cut_off() || self.node.cluster_id().is_none();
+            if view.master.is_some() || is_hopeless || deadline <= Instant::now() {
+                return view;
+            }
+            sleep(POLL_INTERVAL / 4).await;
+        }
     }
 
-    fn view(&self) -> SentinelView {
-        let Some(route) = self.node.first_shard_route() else { return SentinelView::default() };
-        let nodes = self.node.redis_nodes();
-        let quorum = route.replicas.len() / 2 + 1;
-        let has_quorum = quorum <= nodes.iter().filter(|it| it.is_up && route.replicas.contains(&it.node)).count();
+    fn confirmed_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn unconfirmed_max(&self) -> Duration {
+        TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
+    }
+
+    /// `None`: its map may be out of date.
+    fn view(&self) -> Option<SentinelView> {
+        self.confirmed_at().filter(|at| at.elapsed() < self.unconfirmed_max())?;
+        let (route, nodes) = (self.node.first_shard_route()?, self.node.redis_nodes());
         let instances = nodes.iter().filter_map(|it| {
             let (host, port) = split_host_port(it.address.as_ref()?)?;
             Some(SentinelInstance {
@@ -75,14 +104,21 @@ impl Sentinel {
                 host: host.to_owned(),
                 port,
                 is_local: it.is_local,
-                is_up: it.is_up,
+                is_up: it.is_serving,
             })
         });
         let instances: Vec<_> = instances.collect();
-        let is_leader = |it: &SentinelInstance| Some(it.node) == route.leader;
-        let usable = instances.iter().filter(|it| has_quorum && it.is_up);
-        let master = usable.max_by_key(|it| (is_leader(it), it.is_local)).cloned();
-        SentinelView { is_master_leader: master.as_ref().is_some_and(is_leader), instances, master, quorum }
+        let (recorded, mut serving) = (self.node.sentinel_master(), instances.iter().filter(|it| it.is_up));
+        let master = match (recorded, route.leader) {
+            (Some(master), _) => serving.find(|it| it.node == master.node),
+            (None, Some(leader)) if instances.iter().any(|it| it.node == leader) => {
+                serving.find(|it| it.node == leader)
+            }
+            (None, Some(_leader_without_port)) => serving.next(),
+            (None, None) => None,
+        };
+        let (master, epoch) = (master.cloned(), recorded.map_or(0, |it| it.epoch));
+        Some(SentinelView { instances, master, epoch, quorum: route.replicas.len() / 2 + 1 })
     }
 
     /// Publishes an event at this node, if it has Sentinel clients: an application that subscribes to `*` expects none.
@@ -101,14 +137,43 @@ impl Sentinel {
     }
 }
 
+/// Keeps confirming the map, and sends clients away while that fails.
+async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegistry>) {
+    let (mut failed_for, mut closed_at) = (Duration::ZERO, None::<Instant>);
+    while let Some(sentinel) = sentinel.upgrade() {
+        let (node, started) = (&sentinel.node, Instant::now());
+        let timeout = node.tuning().election_max;
+        if node.confirm_cluster_map(started + timeout).await.is_ok() {
+            (*sentinel.confirmed_at(), failed_for, closed_at) = (Some(started), Duration::ZERO, None);
+            node.set_cut_off(false);
+            sleep_until(started + timeout).await;
+            continue;
+        }
+        sleep_until(started + POLL_INTERVAL / 2).await;
+        if node.cluster_id().is_some() {
+            // A process that was paused has not tried for that long.
+            failed_for += started.elapsed().min(timeout);
+        }
+        if sentinel.unconfirmed_max() <= failed_for && closed_at.is_none_or(|at| CLOSE_INTERVAL <= at.elapsed()) {
+            node.set_cut_off(true);
+            if closed_at.replace(Instant::now()).is_none() {
+                tracing::warn!("this node reaches no majority, so it closes the Redis connections that need one");
+                clients.close_users_of_majority();
+            } else {
+                clients.close_waiting();
+            }
+        }
+    }
+}
+
 async fn announce_changes(sentinel: Weak<Sentinel>) {
-    let (mut announced, mut before, mut led_at) = (None::<SentinelInstance>, Vec::new(), Instant::now());
+    let (mut announced, mut before) = (None::<SentinelInstance>, Vec::new());
     while let Some(sentinel) = sentinel.upgrade() {
         let view = sentinel.view();
-        if view.is_master_leader {
-            led_at = Instant::now();
-        }
-        if let Some(master) = view.master.filter(|_| view.is_master_leader || ELECTION_WAIT <= led_at.elapsed()) {
+        // The others announce what happens meanwhile. Clients would drop working connections at a late event.
+        announced.take_if(|_| view.is_none());
+        let view = view.unwrap_or_default();
+        if let Some(master) = view.master {
             if let Some(old) = announced.filter(|old| *old != master) {
                 let event = format!("{} {} {} {} {}", sentinel.name, old.host, old.port, master.host, master.port);
                 sentinel.publish(SWITCH_MASTER_CHANNEL, &event);

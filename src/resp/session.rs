@@ -69,6 +69,15 @@ impl RedisSession {
         self.transaction.selected_db().unwrap_or(self.db)
     }
 
+    pub(super) fn id(&self) -> u64 {
+        self.port.client_ids().id(self.client.number)
+    }
+
+    pub(super) fn allow_stale_reads(&mut self, is_allowed: bool) {
+        self.allows_stale_reads = is_allowed;
+        self.client.lock_details().allows_stale_reads = is_allowed;
+    }
+
     pub(super) fn needs_login(&self) -> bool {
         self.login_deadline.is_some()
     }

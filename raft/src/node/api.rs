@@ -218,10 +218,12 @@ pub struct NodeReachability {
 pub struct RedisNode {
     pub node: NodeId,
     pub is_local: bool,
-    /// `host:port` of its plain Redis port. `None`: that is closed, or it has not said, as before release 0.3.
+    /// `host:port` of its plain Redis port, as it last said. `None`: it never has, as before release 0.3.
     pub address: Option<String>,
     /// Whether it is connected and was heard lately; for the local node, whether it is not stopping.
     pub is_up: bool,
+    /// Whether it is up, and wants clients at that port: it is neither stopping nor cut off from its majority.
+    pub is_serving: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use steadfast_codec::types::GroupId;
 
 use super::NodeInner;
 use super::cursors::handle_cursor_lookup;
+use super::inspect::InspectionTopic;
 use crate::cluster::membership::upgrade::check_release;
 use crate::replica::{Shard, network};
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
@@ -113,7 +114,8 @@ impl NodeInner {
                 Box::pin(ready(self.replica_or_refuse(group).and_then(|it| it.handle_hash_request(body))))
             }
             PeerRequestKind::ProbeHistory => Box::pin(ready(self.probe.handle_history_request(body))),
-            PeerRequestKind::Inspect => Box::pin(self.handle_inspection(body)),
+            PeerRequestKind::Inspect => Box::pin(self.handle_inspection(InspectionTopic::Http, body)),
+            PeerRequestKind::RedisClients => Box::pin(self.handle_inspection(InspectionTopic::RedisClients, body)),
             PeerRequestKind::Exchange | PeerRequestKind::Sightings => {
                 let text = format!("{kind:?} is not served here");
                 Box::pin(ready(Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text))))

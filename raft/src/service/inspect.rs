@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReleaseVersion};
 use tokio::time::{Instant, timeout};
 
 use super::{Node, NodeInner};
@@ -22,23 +22,39 @@ const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Answers a peer's question. `None`: it cannot.
 pub type InspectionHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
 
+/// The part of a node that a question is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InspectionTopic {
+    Http,
+    RedisClients,
+}
+
 impl Node {
     pub fn id(&self) -> NodeId {
         self.inner.ctx.node_id()
     }
 
-    /// Only the first call counts.
-    pub fn set_inspection_handler(&self, handler: InspectionHandler) {
-        self.inner.inspection_handler.get_or_init(|| handler);
+    /// Returns how often a node has started on this data directory.
+    pub fn boot(&self) -> BootNumber {
+        self.inner.ctx.directory.current_boot()
+    }
+
+    /// Only the first call for a topic counts.
+    pub fn set_inspection_handler(&self, topic: InspectionTopic, handler: InspectionHandler) {
+        self.inner.inspection_handlers[topic as usize].get_or_init(|| handler);
     }
 
     /// Returns a peer's answer, or why there is none.
-    pub async fn inspect_peer(&self, node: NodeId, question: Bytes) -> Result<Bytes, String> {
+    pub async fn inspect_peer(&self, node: NodeId, topic: InspectionTopic, question: Bytes) -> Result<Bytes, String> {
+        let (kind, since) = match topic {
+            InspectionTopic::Http => (PeerRequestKind::Inspect, ReleaseVersion::V0_3),
+            InspectionTopic::RedisClients => (PeerRequestKind::RedisClients, ReleaseVersion::V0_4),
+        };
         let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
-        if peer.is_connected() && !peer.supports_health_reports() {
-            return Err("it runs a release before 0.3".into());
+        if peer.is_connected() && peer.release() < Some(since) {
+            return Err(format!("it runs a release before {since}"));
         }
-        let answer = peer.request(PeerRequestKind::Inspect, GroupId::default(), question);
+        let answer = peer.request(kind, GroupId::default(), question);
         let (mut answer, started) = (pin!(answer.map_err(|error| error.to_string())?), Instant::now());
         while started.elapsed() < limits::TIMEOUT_MAX {
             if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
@@ -53,8 +69,12 @@ impl Node {
 }
 
 impl NodeInner {
-    pub(super) async fn handle_inspection(self: Arc<Self>, question: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    pub(super) async fn handle_inspection(
+        self: Arc<Self>,
+        topic: InspectionTopic,
+        question: Bytes,
+    ) -> Result<Bytes, PeerRequestRefusal> {
         let refusal = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "it cannot answer that now");
-        self.inspection_handler.get().ok_or_else(refusal)?(question).await.ok_or_else(refusal)
+        self.inspection_handlers[topic as usize].get().ok_or_else(refusal)?(question).await.ok_or_else(refusal)
     }
 }

@@ -193,7 +193,7 @@ impl NodeInner {
             views: CollectionViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyTurns::default(),
             probe: Default::default(),
-            inspection_handler: Default::default(),
+            inspection_handlers: Default::default(),
             upload_bytes: Semaphore::new(ctx().config.settings.request_limits.request_bytes_max),
             writer: Mutex::default(),
         }
@@ -250,6 +250,7 @@ impl NodeInner {
         self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));
         self.spawn(super::sessions::run_expiry_checks);
         self.spawn(super::sessions::run_ephemeral_key_removal);
+        self.spawn(super::sentinel::run_master_choice);
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {

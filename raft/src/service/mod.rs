@@ -22,6 +22,7 @@ pub mod pubsub;
 pub mod restore;
 pub(crate) mod scan;
 pub(crate) mod scripts;
+mod sentinel;
 pub mod sessions;
 pub(crate) mod settings;
 mod status;
@@ -83,7 +84,8 @@ pub(crate) struct NodeInner {
     pub(crate) views: CollectionViewStore,
     pub(crate) large_replies: LargeReplyTurns,
     pub(crate) probe: Probe,
-    pub(crate) inspection_handler: OnceLock<InspectionHandler>,
+    /// One for each topic.
+    pub(crate) inspection_handlers: [OnceLock<InspectionHandler>; 2],
     /// A permit for each byte that this node may upload at once.
     pub(crate) upload_bytes: Semaphore,
     pub(crate) writer: Mutex<Option<WalWriterHandle>>,

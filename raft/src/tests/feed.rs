@@ -115,7 +115,9 @@ fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
             let here = hosts.iter().position(|it| it.node.inner.replicas.get(SHARD).is_some() == has_replica).unwrap();
             let (tail, reports) = (hosts[here].node.tail_changes().unwrap(), Mutex::new(Vec::new()));
             let report = |changed: ChangedKeys| match changed {
-                ChangedKeys::Some(keys) => reports.lock().unwrap().extend(keys.into_iter().map(Key::into_bytes)),
+                ChangedKeys::Some { keys, flushed } => {
+                    reports.lock().unwrap().extend(keys.into_iter().chain(flushed).map(Key::into_bytes))
+                }
                 ChangedKeys::All => reports.lock().unwrap().push("all".into()),
             };
             let taken = || std::mem::take(&mut *reports.lock().unwrap());

@@ -74,7 +74,7 @@ pub struct NodeHealthReport {
     pub import_evicted_keys: u64,
     /// Where it serves clients, once it does.
     pub ports: Option<ClientPorts>,
-    /// `host:port` at which clients reach its plain Redis port, if that is open.
+    /// `host:port` at which clients reach its plain Redis port, if that is open and wants clients.
     pub redis_address: Option<String>,
 }
 

@@ -105,6 +105,8 @@ pub enum PeerRequestKind {
     ProbeHistory = 46,
     /// A protocol's question about that node. Since release 0.3.
     Inspect = 47,
+    /// A question about the clients of its plain Redis port, or invalidations for them. Since release 0.4.
+    RedisClients = 48,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
@@ -114,7 +116,7 @@ pub enum PeerRequestKind {
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -142,6 +144,7 @@ impl PeerRequestKind {
         Self::StateHash,
         Self::ProbeHistory,
         Self::Inspect,
+        Self::RedisClients,
         Self::Claim,
         Self::Release,
         Self::InitializeGroup,

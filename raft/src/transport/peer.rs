@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
-use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 
 use super::connect::{self, PeerConnectError};
 use super::frame::PeerRequestKind;
@@ -100,6 +100,11 @@ impl PeerHandle {
 
     pub(crate) fn announcement(&self) -> Option<PeerAnnouncement> {
         self.state.lock_addresses().announced.clone()
+    }
+
+    /// Returns the release that it last announced.
+    pub(crate) fn release(&self) -> Option<ReleaseVersion> {
+        self.state.release()
     }
 
     /// Whether its release sends health reports.

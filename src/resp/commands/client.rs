@@ -15,7 +15,8 @@ use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{
     ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS, is_keyword,
 };
-use crate::resp::reply::{RespVersion, count_reply, map_reply, text_reply, unknown_or_wrong_arity};
+use crate::resp::question::ClientQuestion;
+use crate::resp::reply::{RespVersion, count_reply, map_reply, report_reply, text_reply, unknown_or_wrong_arity};
 use crate::resp::session::RedisSession;
 
 const NAME_BYTES_MAX: usize = 1 << 10;
@@ -26,10 +27,10 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("CONSISTENCY", 0..=1, &[], Immediate(client_consistency)),
     RedisSubcommandSpec("GETNAME", 0..=0, &[], Immediate(client_getname)),
     RedisSubcommandSpec("GETREDIR", 0..=0, &[], Immediate(tracking::client_getredir)),
-    RedisSubcommandSpec("ID", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.client.id)))),
+    RedisSubcommandSpec("ID", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.id())))),
     RedisSubcommandSpec("INFO", 0..=0, &[], Immediate(client_info)),
-    RedisSubcommandSpec("KILL", 0..=UNLIMITED_ARGS, &[Admin, Audit("CLIENT KILL")], Immediate(client_kill)),
-    RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_list(it.args))),
+    RedisSubcommandSpec("KILL", 0..=UNLIMITED_ARGS, &[Admin, Audit("CLIENT KILL")], Async(|it| Box::pin(client_kill(it)))),
+    RedisSubcommandSpec("LIST", 0..=UNLIMITED_ARGS, &[Admin], Async(|it| Box::pin(client_list(it)))),
     RedisSubcommandSpec("NO-EVICT", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR))),
     RedisSubcommandSpec("NO-TOUCH", 0..=UNLIMITED_ARGS, &[], Immediate(client_no_touch)),
     RedisSubcommandSpec("REPLY", 1..=1, &[], Immediate(|it| accept_noop_setting(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
@@ -37,7 +38,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("SETNAME", 1..=1, &[], Immediate(client_setname)),
     RedisSubcommandSpec("TRACKING", 1..=UNLIMITED_ARGS, &[], Async(|it| Box::pin(tracking::client_tracking(it)))),
     RedisSubcommandSpec("TRACKINGINFO", 0..=0, &[], Immediate(tracking::client_trackinginfo)),
-    RedisSubcommandSpec("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_unblock(it.args))),
+    RedisSubcommandSpec("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Async(|it| Box::pin(client_unblock(it)))),
 ];
 
 pub(super) fn ping(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -71,12 +72,12 @@ pub(super) fn select(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 pub(super) fn handle_readonly_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.allows_stale_reads = true;
+    it.session.allow_stale_reads(true);
     Ok(RedisReply::Done)
 }
 
 pub(super) fn handle_readwrite_command(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.allows_stale_reads = false;
+    it.session.allow_stale_reads(false);
     Ok(RedisReply::Done)
 }
 
@@ -93,7 +94,7 @@ fn client_consistency(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
             );
         }
     };
-    it.session.allows_stale_reads = false;
+    it.session.allow_stale_reads(false);
     Ok(RedisReply::Done)
 }
 
@@ -171,7 +172,7 @@ pub(super) async fn hello(
         ("server", text_reply("redis")),
         ("version", text_reply(session.port.node.redis_version())),
         ("proto", RedisReply::Integer(number.into())),
-        ("id", count_reply(session.client.id)),
+        ("id", count_reply(session.id())),
         ("mode", text_reply(if session.port.cluster.is_some() { "cluster" } else { "standalone" })),
         ("role", text_reply("master")),
         ("modules", RedisReply::List(Vec::new())),
@@ -199,11 +200,42 @@ fn client_setinfo(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 fn client_info(ConnectionCommandContext { session, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    Ok(session.port.clients.client_info(&session.client))
+    Ok(session.port.clients.client_info(&session.client, session.port.client_ids()))
 }
 
-fn client_kill(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.clients.client_kill(it.args, &it.session.client)
+async fn client_list(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let mut lists = vec![session.port.clients.list(args, session.port.client_ids())?];
+    let others = session.port.ask_peers::<Bytes>(&ClientQuestion::List { args: args.to_vec() }).await;
+    lists.extend(others.iter().map(|lines| String::from_utf8_lossy(lines).into_owned()));
+    Ok(report_reply(&lists.concat()))
+}
+
+async fn client_kill(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let (port, caller) = (&session.port, session.id());
+    let here = port.clients.kill(args, port.client_ids(), caller)?;
+    let elsewhere = port.ask_peers::<u64>(&ClientQuestion::Kill { caller, args: args.to_vec() }).await;
+    match (args, here + elsewhere.iter().sum::<u64>()) {
+        ([_address], 0) => Err("No such client".into()),
+        ([_address], _) => Ok(RedisReply::Done),
+        (_, count) => Ok(count_reply(count)),
+    }
+}
+
+async fn client_unblock(
+    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
+) -> RespHandlerResult {
+    let port = &session.port;
+    let is_woken_here = port.clients.unblock(args, port.client_ids())?;
+    let Some(peer) = parse_integer(&args[0]).and_then(|id| port.peer_of_client(id.cast_unsigned())) else {
+        return Ok(RedisReply::Integer(is_woken_here.into()));
+    };
+    let is_woken = ClientQuestion::Unblock { args: args.to_vec() }.ask::<bool>(&port.node, peer).await;
+    let unknown = |why| format!("node {peer}, which has that client, gave no answer: {why}; the client may still wait");
+    Ok(RedisReply::Integer(is_woken.map_err(unknown)?.into()))
 }
 
 fn client_no_touch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

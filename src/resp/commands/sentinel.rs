@@ -4,61 +4,62 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 
 use crate::resp::cluster::redis_node_id;
-use crate::resp::command::ConnectionCommandHandler::Immediate;
+use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::text_reply;
 use crate::resp::sentinel::{Sentinel, SentinelInstance, SentinelView};
 
+#[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec("CKQUORUM", 1..=1, &[], Immediate(check_quorum)),
-    RedisSubcommandSpec("GET-MASTER-ADDR-BY-NAME", 1..=1, &[], Immediate(master_address)),
-    RedisSubcommandSpec("MASTER", 1..=1, &[], Immediate(master)),
-    RedisSubcommandSpec("MASTERS", 0..=0, &[], Immediate(masters)),
+    RedisSubcommandSpec("CKQUORUM", 1..=1, &[], Async(|it| Box::pin(check_quorum(it)))),
+    RedisSubcommandSpec("GET-MASTER-ADDR-BY-NAME", 1..=1, &[], Async(|it| Box::pin(master_address(it)))),
+    RedisSubcommandSpec("MASTER", 1..=1, &[], Async(|it| Box::pin(master(it)))),
+    RedisSubcommandSpec("MASTERS", 0..=0, &[], Async(|it| Box::pin(masters(it)))),
     RedisSubcommandSpec("MYID", 0..=0, &[], Immediate(my_id)),
-    RedisSubcommandSpec("REPLICAS", 1..=1, &[], Immediate(replicas)),
-    RedisSubcommandSpec("SENTINELS", 1..=1, &[], Immediate(sentinels)),
-    RedisSubcommandSpec("SLAVES", 1..=1, &[], Immediate(replicas)),
+    RedisSubcommandSpec("REPLICAS", 1..=1, &[], Async(|it| Box::pin(replicas(it)))),
+    RedisSubcommandSpec("SENTINELS", 1..=1, &[], Async(|it| Box::pin(sentinels(it)))),
+    RedisSubcommandSpec("SLAVES", 1..=1, &[], Async(|it| Box::pin(replicas(it)))),
 ];
 
 const NO_QUORUM: Failure =
-    Failure::custom("NOQUORUM this node cannot reach a quorum, so it names no master; ask another node");
+    Failure::custom("NOQUORUM this node cannot reach a quorum or the master, so it names none; ask another node");
 
 fn sentinel_of(port: &RedisPortState) -> Result<&Sentinel, Failure> {
     port.sentinel.as_deref().ok_or_else(|| "Sentinel is not served to cluster clients: use the port of --redis".into())
 }
 
-/// Returns the view and its master, if the argument is the master's name.
-fn named_master(it: &ConnectionCommandContext<'_>) -> Result<(SentinelView, SentinelInstance), Failure> {
-    let sentinel = sentinel_of(&it.session.port)?;
-    if it.args[0] != sentinel.name {
+/// Returns the view and its master, if `name` is the master's name.
+async fn named_master(port: &RedisPortState, name: &[u8]) -> Result<(SentinelView, SentinelInstance), Failure> {
+    let sentinel = sentinel_of(port)?;
+    if name != sentinel.name.as_bytes() {
         return Err(format!("No such master with that name: sentinel_name is '{}'", sentinel.name).into());
     }
-    let view = sentinel.view_for_client();
+    let view = sentinel.view_for_client().await;
     let master = view.master.clone().ok_or(NO_QUORUM)?;
     Ok((view, master))
 }
 
-fn check_quorum(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let up = named_master(&it)?.0.instances.iter().filter(|it| it.is_up).count();
+async fn check_quorum(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let up = named_master(&it.session.port, &it.args[0]).await?.0.instances.iter().filter(|it| it.is_up).count();
     Ok(RedisReply::Status(format!("OK {up} usable Sentinels").into()))
 }
 
-fn master_address(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+async fn master_address(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let sentinel = sentinel_of(&it.session.port)?;
-    let master = sentinel.view_for_client().master.filter(|_| it.args[0] == sentinel.name);
+    let master = sentinel.view_for_client().await.master.filter(|_| it.args[0] == sentinel.name);
     Ok(master.map_or(RedisReply::NilList, |it| {
         RedisReply::List(vec![text_reply(&it.host), text_reply(&it.port.to_string())])
     }))
 }
 
-fn master(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (view, master) = named_master(&it)?;
+async fn master(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let (view, master) = named_master(&it.session.port, &it.args[0]).await?;
     describe_master(&it.session.port, &view, &master)
 }
 
-fn masters(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let view = sentinel_of(&it.session.port)?.view_for_client();
+async fn masters(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let view = sentinel_of(&it.session.port)?.view_for_client().await;
     let described = view.master.iter().map(|master| describe_master(&it.session.port, &view, master));
     described.collect::<Result<_, _>>().map(RedisReply::List)
 }
@@ -68,8 +69,8 @@ fn my_id(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(text_reply(&redis_node_id(Some(cluster), node)))
 }
 
-fn replicas(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (view, master) = named_master(&it)?;
+async fn replicas(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let (view, master) = named_master(&it.session.port, &it.args[0]).await?;
     let described = view.instances.iter().filter(|it| **it != master).map(|replica| {
         let more = [
             ("master-link-status", if replica.is_up { "ok" } else { "err" }.to_owned()),
@@ -81,8 +82,8 @@ fn replicas(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     Ok(RedisReply::List(described.collect()))
 }
 
-fn sentinels(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (port, (view, _)) = (&it.session.port, named_master(&it)?);
+async fn sentinels(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let (port, (view, _)) = (&it.session.port, named_master(&it.session.port, &it.args[0]).await?);
     let others = view.instances.iter().filter(|it| !it.is_local);
     let described =
         others.map(|it| describe(port, it, "sentinel", &redis_node_id(port.node.cluster_id(), it.node), &[]));
@@ -91,10 +92,8 @@ fn sentinels(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 fn describe_master(port: &RedisPortState, view: &SentinelView, master: &SentinelInstance) -> RespHandlerResult {
     let others = (view.instances.len() - 1).to_string();
-    let first_shard = port.node.first_shard_route().map(|route| route.shard);
-    let replica = port.node.status().shards.into_iter().find(|it| Some(it.shard) == first_shard);
     let more = [
-        ("config-epoch", replica.map(|it| it.term).unwrap_or_default().number.to_string()),
+        ("config-epoch", view.epoch.to_string()),
         ("num-slaves", others.clone()),
         ("num-other-sentinels", others),
         ("quorum", view.quorum.to_string()),

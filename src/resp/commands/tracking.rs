@@ -7,16 +7,17 @@ use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_intege
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
-use crate::resp::clients::RedisClientInfo;
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult, is_keyword};
+use crate::resp::question::Receipt;
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 use crate::resp::session::RedisSession;
 use crate::resp::tracking::connection::{CachingException, TrackingMode, TrackingOptions};
+use crate::resp::tracking::redirect::{Redirect, RedirectRequest, check_receiver};
 
 pub(super) async fn client_tracking(
     ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
-    let options = parse_options(session, &args[1..])?;
+    let options = parse_options(session, &args[1..]).await?;
     if is_keyword(&args[0], "OFF") {
         session.tracking.on = None;
         return Ok(RedisReply::Done);
@@ -38,7 +39,7 @@ pub(super) async fn client_tracking(
     Err(format!("You can't switch {switched} {advice}").into())
 }
 
-fn parse_options(session: &RedisSession, args: &[Bytes]) -> Result<TrackingOptions, Failure> {
+async fn parse_options(session: &RedisSession, args: &[Bytes]) -> Result<TrackingOptions, Failure> {
     let (mut options, mut args) = (TrackingOptions::default(), args.iter());
     let [mut is_broadcast, mut is_opt_in, mut is_opt_out] = [false; 3];
     while let Some(option) = args.next() {
@@ -51,7 +52,7 @@ fn parse_options(session: &RedisSession, args: &[Bytes]) -> Result<TrackingOptio
             b"REDIRECT" if options.redirect.is_some() => {
                 return Err("A client can only redirect to a single other client".into());
             }
-            b"REDIRECT" => options.redirect = Some(find_receiver(session, args.next().ok_or(SYNTAX_ERROR)?)?),
+            b"REDIRECT" => options.redirect = Some(open_redirect(session, args.next().ok_or(SYNTAX_ERROR)?).await?),
             _ => return Err(SYNTAX_ERROR),
         }
     }
@@ -72,16 +73,29 @@ fn parse_options(session: &RedisSession, args: &[Bytes]) -> Result<TrackingOptio
     Ok(options)
 }
 
-fn find_receiver(session: &RedisSession, id: &[u8]) -> Result<Arc<RedisClientInfo>, Failure> {
-    let id = parse_integer(id).ok_or(NOT_AN_INTEGER)?;
-    let receiver = u64::try_from(id).ok().and_then(|id| session.port.clients.find(id));
-    let receiver = receiver.ok_or("The client ID you want redirect to does not exist")?;
-    let is_same_user = receiver.lock_details().user == session.login.actor.user;
-    if !is_same_user && session.login.node.caller_rights_if_restricted()?.is_some() {
-        let why = "this user may redirect only to its own connections; log that one in first";
-        return Err(Failure::new(FailureKind::NoPermission, why));
+async fn open_redirect(session: &RedisSession, id: &[u8]) -> Result<Redirect, Failure> {
+    let (port, id) = (&session.port, parse_integer(id).ok_or(NOT_AN_INTEGER)?.cast_unsigned());
+    let user = session.login.node.caller_rights_if_restricted()?.and(session.login.actor.user.clone());
+    let (redirect, receipt) = if let Some(peer) = port.peer_of_client(id) {
+        let request =
+            RedirectRequest { reader: Arc::clone(&session.client), reader_id: session.id(), receiver_id: id, user };
+        port.redirects.open(&port.node, peer, request).await.map_err(|why| {
+            format!(
+                "tracking is unchanged: node {peer}, which has that client, gave no answer: {why}; reconnect that one"
+            )
+        })?
+    } else {
+        let receiver = port.clients.find(id, port.client_ids());
+        (Redirect::to_local(id, receiver.as_ref()), check_receiver(receiver.as_ref(), user.as_ref()))
+    };
+    match receipt {
+        Receipt::Delivered => Ok(redirect),
+        Receipt::NoSuchClient => Err("The client ID you want redirect to does not exist".into()),
+        Receipt::OtherUser => {
+            let why = "this user may redirect only to its own connections; log that one in first";
+            Err(Failure::new(FailureKind::NoPermission, why))
+        }
     }
-    Ok(receiver)
 }
 
 pub(super) fn client_caching(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

@@ -1,10 +1,12 @@
 //! Who may run which command, and what they see.
 
 use steadfast_state::commands::{CommandSpec, KeySpec};
+use steadfast_state::entry::access::RolePermissions;
 use steadfast_state::permissions::{CommandPermission, RequiredAccess};
 
 use super::*;
-use crate::access::tests::{CALLERS, TOKEN, allowed_callers, check_permissions_doc, run_with_users};
+use crate::access::edit::AclChange;
+use crate::access::tests::{CALLERS, TOKEN, allowed_callers, change_acl, check_permissions_doc, run_with_users};
 use crate::resp::commands::COMMANDS;
 
 fn with_auth_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
@@ -228,12 +230,42 @@ fn nothing_that_a_browser_sends_is_executed() {
 }
 
 #[test]
+fn tracking_tells_nothing_of_other_databases_or_of_keys_that_a_user_may_not_read() {
+    with_auth_port(2, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        let (flush, invalidate) = (">2 $10 invalidate _", ">2 $10 invalidate *1 $5 app:k");
+        for options in ["", "NOLOOP", "BCAST PREFIX app:"] {
+            admin.run_inline("ACL SETUSER ada reset on >pw ~app:* +@all -select").await;
+            let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
+            ada.run_tracked(&format!("HELLO 3\r\nCLIENT TRACKING ON {options}\r\nGET app:k")).await;
+            assert_eq!(admin.run_inline("SELECT 1\r\nSET app:k 1\r\nFLUSHDB\r\nSELECT 0").await, "+OK +OK +OK +OK");
+            assert_eq!(ada.pushes().await, "", "{options}");
+            admin.run_inline("SET app:k 1").await;
+            assert_eq!(ada.pushes().await, invalidate, "{options}");
+            ada.run_tracked("GET app:k").await;
+            admin.run_inline("FLUSHDB").await;
+            assert_eq!(ada.pushes().await, flush, "{options}");
+        }
+        let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
+        ada.run_tracked("HELLO 3\r\nCLIENT TRACKING ON\r\nGET app:k").await;
+        admin.run_inline("ACL SETUSER ada resetkeys\r\nSET app:k 2").await;
+        assert_eq!(ada.pushes().await, flush, "it drops what it will hear no more of");
+
+        let grant = RolePermissions { write: vec![String::new()], commands: vec!["+set".into()], ..Default::default() };
+        change_acl(&port.authenticator, &port.node, &AclChange::SetRole("writer", grant)).await.unwrap();
+        let mut writer = RespTestClient::connect_and_log_in(&port, "writer").await;
+        assert!(writer.run_inline("CLIENT TRACKING ON BCAST").await.starts_with("-NOPERM"));
+    });
+}
+
+#[test]
 fn tracking_reveals_no_forbidden_key() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
-        assert_eq!(admin.run_inline("ACL SETUSER ada on >pw ~app:* +@all\r\nCLIENT ID").await, "+OK :1");
+        assert_eq!(admin.run_inline("ACL SETUSER ada on >pw ~app:* +@all").await, "+OK");
+        let redirect = format!("REDIRECT {}", admin.id().await);
         let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
-        for options in ["BCAST", "BCAST PREFIX app", "BCAST PREFIX app: PREFIX b", "REDIRECT 1"] {
+        for options in ["BCAST", "BCAST PREFIX app", "BCAST PREFIX app: PREFIX b", &redirect] {
             let reply = ada.run_inline(&format!("CLIENT TRACKING ON {options}")).await;
             assert!(reply.starts_with("-NOPERM"), "{options}: {reply}");
         }

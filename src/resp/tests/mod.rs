@@ -29,6 +29,7 @@ use crate::memory::ClientMemoryPools;
 mod access;
 mod allocations;
 mod channels;
+mod clients;
 mod commands;
 mod cross_shard;
 mod databases;
@@ -45,6 +46,7 @@ mod pops;
 mod recent;
 mod reruns;
 mod scripts;
+mod sentinel;
 mod sessions;
 mod time;
 mod tracking;
@@ -160,6 +162,10 @@ impl RespTestClient {
         let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7501).into());
         drop(spawn(connection::serve_connection(far, Arc::clone(port), client)));
         Self { stream: near }
+    }
+
+    async fn id(&mut self) -> String {
+        self.run_inline("CLIENT ID").await.split_off(1)
     }
 
     async fn send(&mut self, bytes: impl AsRef<[u8]>) {

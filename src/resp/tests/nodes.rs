@@ -1,7 +1,8 @@
-//! What clients learn of other nodes: Sentinel, the slot map, and the count of `PUBLISH`.
+//! What clients learn of other nodes: the slot map and the count of `PUBLISH`.
 
+use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::ReadConsistency;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::*;
 use crate::resp::HttpToRedisClusterPortOffset;
@@ -32,6 +33,7 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
             let mut port = open_port(&start_node_on(ClusterToken::default(), &network, &format!("m{at}")).await, None);
             port.start_sentinel("main", &format!("m{at}:7501"));
             ports.push(Arc::new(port));
+            ports[at].answer_peers();
         }
         let nodes = (0..count).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
         let request = BootstrapRequest { nodes, shards, replicas: 3 };
@@ -43,16 +45,16 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
 }
 
 impl RedisTestNodes {
-    async fn ask(&self, at: usize, commands: &str) -> String {
+    pub(super) async fn ask(&self, at: usize, commands: &str) -> String {
         RespTestClient::connect(&self.ports[at]).run_inline(commands).await
     }
 
-    async fn ask_cluster_port(&self, at: usize, commands: &str) -> String {
+    pub(super) async fn ask_cluster_port(&self, at: usize, commands: &str) -> String {
         let port = open_port(&self.ports[at].node, Some(HttpToRedisClusterPortOffset::new(7301, 7601)));
         RespTestClient::connect(&Arc::new(port)).run_inline(commands).await
     }
 
-    async fn subscribe(&self, at: usize, command: &str) -> RespTestClient {
+    pub(super) async fn subscribe(&self, at: usize, command: &str) -> RespTestClient {
         let mut client = RespTestClient::connect(&self.ports[at]);
         client.send(format!("{command}\r\n")).await;
         client.read_until(":1").await;
@@ -62,6 +64,14 @@ impl RedisTestNodes {
     /// Returns the leader of the first shard, as a replica knows it.
     pub(super) fn leader(&self, at: usize) -> usize {
         self.ports[at].node.first_shard_route().unwrap().leader.unwrap().0 as usize - 1
+    }
+
+    /// Makes a node the leader of shards 0 and 1.
+    pub(super) async fn transfer_all(&self, to: usize) {
+        let node = &self.ports[to].node;
+        for shard in [0, 1].map(ShardId) {
+            node.transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
+        }
     }
 
     pub(super) fn cut_off(&self, at: usize) {
@@ -91,54 +101,6 @@ fn lease_reads_need_no_peer_until_the_lease_ends() {
         let replies = by_command.run_inline("CLIENT CONSISTENCY LINEARIZABLE\r\nGET k").await;
         assert!(replies.starts_with("+OK -"), "{replies}");
         assert!(by_setting.run_inline("GET k").await.starts_with('-'));
-    });
-}
-
-#[test]
-fn every_sentinel_names_the_leader_even_without_a_replica() {
-    with_nodes(4, 1, async |nodes| {
-        let leader = nodes.leader(0);
-        for at in 0..4 {
-            let address = nodes.ask(at, "SENTINEL get-master-addr-by-name main").await;
-            assert_eq!(address, format!("*2 $2 m{leader} $4 7501"));
-            let masters = nodes.ask(at, "SENTINEL MASTERS").await;
-            assert!(
-                masters.starts_with(&format!("*1 *18 $4 name $4 main $2 ip $2 m{leader} $4 port $4 7501 ")),
-                "{masters}"
-            );
-            assert!(masters.contains("flags $6 master ") && masters.contains("num-other-sentinels $1 3 "), "{masters}");
-            assert_eq!(format!("*1 {}", nodes.ask(at, "SENTINEL MASTER main").await), masters);
-            for (subcommand, left_out) in [("REPLICAS", leader), ("SLAVES", leader), ("SENTINELS", at)] {
-                let listed = nodes.ask(at, &format!("SENTINEL {subcommand} main")).await;
-                assert!(listed.starts_with("*3 ") && !listed.contains(&format!(" ip $2 m{left_out} ")), "{listed}");
-            }
-        }
-        let wrong = nodes.ask(0, "SENTINEL GET-MASTER-ADDR-BY-NAME other\r\nSENTINEL MASTER other").await;
-        assert!(wrong.ends_with("-1 -ERR No such master with that name: sentinel_name is 'main'"), "{wrong}");
-        assert!(nodes.ask_cluster_port(0, "SENTINEL MASTERS").await.ends_with("use the port of --redis"));
-    });
-}
-
-#[test]
-fn sentinels_announce_a_failover_once_and_the_lost_leader_names_nobody() {
-    with_nodes(3, 1, async |nodes| {
-        let old = nodes.leader(0);
-        let (watched, other) = ((old + 1) % 3, (old + 2) % 3);
-        let mut client = nodes.subscribe(watched, "SUBSCRIBE +switch-master").await;
-        let mut application = nodes.subscribe(other, "PSUBSCRIBE *").await;
-        nodes.cut_off(old);
-        let event = timeout(Duration::from_secs(3), client.read_until("7501")).await.unwrap();
-        let new = nodes.leader(watched);
-        assert!(new != old && event.ends_with(&format!("+switch-master $20 main m{old} 7501 m{new} 7501")), "{event}");
-        sleep(Duration::from_secs(4)).await;
-        for quiet in [&mut client, &mut application] {
-            quiet.send("PING\r\n").await;
-            quiet.expect_bytes(b"*2\r\n$4\r\npong").await;
-        }
-        assert!(nodes.ask(watched, "SENTINEL REPLICAS main").await.contains("s_down,slave,disconnected"));
-        let cut_off =
-            nodes.ask(old, "SENTINEL GET-MASTER-ADDR-BY-NAME main\r\nSENTINEL MASTERS\r\nSENTINEL CKQUORUM main").await;
-        assert!(cut_off.contains("-1 *0 -NOQUORUM"), "{cut_off}");
     });
 }
 

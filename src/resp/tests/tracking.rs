@@ -23,7 +23,7 @@ impl RespTestClient {
     }
 
     /// Returns what arrives until the connection is quiet.
-    async fn pushes(&mut self) -> String {
+    pub(super) async fn pushes(&mut self) -> String {
         let mut read = Vec::new();
         while let Ok(bytes) = timeout(Duration::from_millis(300), self.stream.read_buf(&mut read)).await {
             assert_ne!(bytes.unwrap(), 0, "closed");
@@ -32,7 +32,7 @@ impl RespTestClient {
     }
 
     /// Returns the replies to commands, and the pushes that follow.
-    async fn run_tracked(&mut self, commands: &str) -> String {
+    pub(super) async fn run_tracked(&mut self, commands: &str) -> String {
         self.send(format!("{commands}\r\n")).await;
         self.pushes().await
     }
@@ -109,11 +109,12 @@ fn an_invalidation_that_overtakes_its_reply_is_repeated() {
         for options in ["", "BCAST"] {
             other.run_inline("DEL s\r\nXADD s 1-1 f v").await;
             let mut cache = RespTestClient::connect_and_track(&port, options).await;
+            let id = cache.id().await;
             assert_eq!(cache.run_tracked("XREAD BLOCK 0 STREAMS s $").await, "");
             other.run_inline("XDEL s 1-1").await;
             assert_eq!(cache.pushes().await, invalidate("s"));
             cache.pushes().await;
-            other.run_inline("CLIENT UNBLOCK 3\r\nCLIENT UNBLOCK 4").await;
+            other.run_inline(&format!("CLIENT UNBLOCK {id}")).await;
             assert_eq!(cache.pushes().await, format!("_ {}", invalidate("s")));
         }
     });
@@ -146,17 +147,21 @@ fn optin_and_optout_choose_reads_and_whole_transactions() {
 fn broadcasts_are_grouped_by_prefix_and_redirected() {
     with_port(1, async |port| {
         let [mut receiver, mut cache, mut other] = [(); 3].map(|()| RespTestClient::connect(&port));
-        assert!(receiver.run_tracked("CLIENT ID\r\nSUBSCRIBE __redis__:invalidate").await.starts_with(":2 "));
-        assert_eq!(cache.run_inline("CLIENT TRACKING ON BCAST PREFIX a PREFIX b REDIRECT 2").await, "+OK");
+        let (id, message) = (receiver.id().await, "*3 $7 message $20 __redis__:invalidate");
+        assert_eq!(cache.run_inline(&format!("CLIENT TRACKING ON BCAST PREFIX a PREFIX b REDIRECT {id}")).await, "+OK");
+        other.run_inline("SET a0 1").await;
+        assert_eq!(receiver.pushes().await, "");
+        let subscribed = receiver.run_tracked("SUBSCRIBE __redis__:invalidate").await;
+        assert!(subscribed.ends_with(&format!(":1 {message} $-1")), "it has missed one: {subscribed}");
         other.run_inline("MSET a1 1 b1 1 a2 1 c 1").await;
-        let message = "*3 $7 message $20 __redis__:invalidate";
         assert_eq!(receiver.pushes().await, format!("{message} *2 $2 a1 $2 a2 {message} *1 $2 b1"));
-        assert!(cache.run_inline("HELLO 3\r\nCLIENT INFO").await.contains(" redir=2 "));
+        assert!(cache.run_inline("HELLO 3\r\nCLIENT INFO").await.contains(&format!(" redir={id} ")));
         drop(receiver);
         cache.pushes().await;
         other.run_inline("SET a1 2").await;
-        assert_eq!(cache.pushes().await, ">2 $21 tracking-redir-broken :2");
-        let info = "%3 $5 flags ~3 $2 on $5 bcast $15 broken_redirect $8 redirect :2 $8 prefixes *2 $1 a $1 b";
+        assert_eq!(cache.pushes().await, format!(">2 $21 tracking-redir-broken :{id}"));
+        let info =
+            format!("%3 $5 flags ~3 $2 on $5 bcast $15 broken_redirect $8 redirect :{id} $8 prefixes *2 $1 a $1 b");
         assert_eq!(cache.run_inline("CLIENT TRACKINGINFO").await, info);
     });
 }

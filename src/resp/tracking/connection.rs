@@ -20,7 +20,9 @@ use tokio::time::sleep;
 
 use super::inbox::KEY_OVERHEAD_BYTES;
 use super::own_writes::{may_prove_change, surely_changed_keys};
-use super::table::{TrackerId, check_prefixes};
+use super::redirect::Redirect;
+use super::table::TrackerId;
+use super::visibility::check_prefixes;
 use crate::resp::clients::RedisClientInfo;
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{ReplyBuffer, RespVersion, request_error_reply};
@@ -44,7 +46,7 @@ pub(in crate::resp) enum TrackingMode {
 pub(in crate::resp) struct TrackingOptions {
     pub(in crate::resp) mode: TrackingMode,
     pub(in crate::resp) is_noloop: bool,
-    pub(in crate::resp) redirect: Option<Arc<RedisClientInfo>>,
+    pub(in crate::resp) redirect: Option<Redirect>,
     /// At least one in `BCAST` mode.
     pub(in crate::resp) prefixes: Vec<Bytes>,
 }
@@ -108,7 +110,7 @@ impl ConnectionTracking {
         let mut table = port.tracking.lock();
         prefixes.into_iter().for_each(|prefix| table.add_prefix(on.id, prefix));
         let tracker = table.tracker(on.id);
-        tracker.redirect = redirect.map(|receiver| (receiver.id, Arc::downgrade(&receiver)));
+        tracker.redirect = redirect;
         if take(&mut self.has_untracked_reads) {
             tracker.has_untracked_reads = true;
             on.caching = CachingException::UntilExecEnds;
@@ -116,10 +118,10 @@ impl ConnectionTracking {
         Ok(())
     }
 
-    /// Follows a login: prefixes are checked against the rights of the new user.
+    /// Follows a login.
     pub(in crate::resp) fn set_user(&self, node: &Node) {
         if let Some(on) = &self.on {
-            on.port.tracking.lock().tracker(on.id).node = node.clone();
+            on.port.tracking.lock().set_user(on.id, node);
         }
     }
 
@@ -208,10 +210,10 @@ impl ActiveTracking {
         self.port.tracking.lock().tracker(self.id).prefixes.clone()
     }
 
-    /// Returns the id of the client that gets its invalidations instead, and whether that has gone.
+    /// Returns the id of the client that gets its invalidations instead, and whether they no longer reach it.
     pub(in crate::resp) fn redirect(&self) -> Option<(u64, bool)> {
         let mut table = self.port.tracking.lock();
-        table.tracker(self.id).redirect.as_ref().map(|(id, receiver)| (*id, receiver.strong_count() == 0))
+        table.tracker(self.id).redirect.as_ref().map(|it| (it.id, it.is_broken()))
     }
 
     fn tracks_reads(&self, is_exception: bool) -> bool {

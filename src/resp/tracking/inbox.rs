@@ -8,6 +8,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use steadfast_codec::{LIST32, layout};
 use steadfast_state::entry::call::RedisReply;
 
 use crate::listener::MemoryReservation;
@@ -25,8 +26,20 @@ const CHANNEL: &str = "__redis__:invalidate";
 pub(in crate::resp) struct InvalidationInbox {
     waiting: Mutex<Option<Box<WaitingInvalidations>>>,
     is_filled: AtomicBool,
+    /// Whether invalidations came while its RESP2 client was no subscriber.
+    has_dropped: AtomicBool,
     waker: AtomicWaker,
 }
+
+/// The content of an inbox, on its way to one at another node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::resp) struct Invalidations {
+    pub(in crate::resp) is_all: bool,
+    /// Each key follows the `BCAST` prefix that it matches.
+    pub(in crate::resp) keys: Vec<(Option<Bytes>, Bytes)>,
+}
+
+layout!(struct Invalidations { is_all, keys: LIST32 });
 
 #[derive(Debug, Default)]
 struct WaitingInvalidations {
@@ -57,7 +70,28 @@ impl InvalidationInbox {
         self.update(WaitingInvalidations::replace_by_all);
     }
 
-    pub(super) fn add_broken_redirect(&self, id: u64) {
+    pub(super) fn add(&self, Invalidations { is_all, keys }: Invalidations, reserve: impl Fn() -> MemoryReservation) {
+        if is_all {
+            self.add_all();
+        }
+        for (prefix, key) in keys {
+            // Copies, so that a key does not keep its frame in memory.
+            self.add_key(prefix.as_deref().map(Bytes::copy_from_slice), &Bytes::copy_from_slice(&key), &reserve);
+        }
+    }
+
+    /// Removes all that it holds, if there is anything.
+    pub(super) fn take(&self) -> Option<Invalidations> {
+        self.take_waiting().map(|waiting| Invalidations { is_all: waiting.is_all, keys: Vec::from_iter(waiting.keys) })
+    }
+
+    fn take_waiting(&self) -> Option<Box<WaitingInvalidations>> {
+        let mut waiting = self.lock();
+        self.is_filled.store(false, Ordering::Release);
+        waiting.take()
+    }
+
+    pub(in crate::resp) fn add_broken_redirect(&self, id: u64) {
         self.update(|waiting| waiting.broken_redirect = Some(id));
     }
 
@@ -79,16 +113,18 @@ impl InvalidationInbox {
     }
 
     /// Moves all that it holds to `replies`, and returns whether there was anything. As in Redis, a RESP2 client that
-    /// is no subscriber gets nothing: it would take it for a reply.
+    /// is no subscriber gets nothing: it would take it for a reply. It is told to drop everything once it subscribes.
     pub(in crate::resp) fn write(&self, replies: &mut ReplyBuffer, protocol: RespVersion, is_subscribed: bool) -> bool {
-        if !self.is_filled.load(Ordering::Acquire) {
+        if is_subscribed && self.has_dropped.swap(false, Ordering::Relaxed) {
+            self.add_all();
+        }
+        let Some(waiting) = self.is_filled.load(Ordering::Acquire).then(|| self.take_waiting()).flatten() else {
+            return false;
+        };
+        if protocol == RespVersion::Resp2 && !is_subscribed {
+            self.has_dropped.store(true, Ordering::Relaxed);
             return false;
         }
-        let mut locked = self.lock();
-        self.is_filled.store(false, Ordering::Release);
-        let taken = locked.take();
-        drop(locked);
-        let Some(waiting) = taken.filter(|_| protocol == RespVersion::Resp3 || is_subscribed) else { return false };
         let mut push = |keys| match protocol {
             RespVersion::Resp3 => replies.put_push(&[text_reply("invalidate"), keys], protocol),
             RespVersion::Resp2 => replies.put_push(&[text_reply("message"), text_reply(CHANNEL), keys], protocol),

@@ -14,8 +14,13 @@
 //! 3. What the table or an inbox has no room for is invalidated, never forgotten.
 //! 4. The reply to a connection's own write waits for the invalidations that the write causes.
 //! 5. `NOLOOP` drops the events of a key only if there are no more than the connection has surely caused.
+//! 6. What cannot be [redirected](redirect) is reported.
+//!
+//! A user hears only of keys that it may read or watch in their database. When its rights change, it drops everything.
 
 pub(super) mod connection;
 pub(super) mod inbox;
 mod own_writes;
+pub(super) mod redirect;
 pub(super) mod table;
+mod visibility;

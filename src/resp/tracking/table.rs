@@ -5,21 +5,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join;
+use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::watch::tail::{ChangeTail, ChangedKeys};
 use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
-use steadfast_state::permissions::{AccessDenied, RequiredAccess};
 use tokio::time::sleep;
 
 use super::inbox::{InvalidationInbox, KEY_OVERHEAD_BYTES};
+use super::redirect::Redirect;
+use super::visibility::{VisibleKeys, check_prefixes};
 use crate::resp::capacity::RedisPortMemoryBudgets;
 use crate::resp::clients::RedisClientInfo;
 
@@ -28,7 +30,7 @@ const TABLE_BYTES_MAX: usize = 64 << 20;
 const TABLE_DIVISOR: u64 = 32;
 /// Most keys of a connection's unanswered reads, and of its writes. With more reads, it is told to drop everything.
 const UNANSWERED_KEYS_MAX: usize = 1 << 16;
-/// How often the rights to `BCAST` prefixes are checked.
+/// How often rights are checked besides before each change, since a token may expire.
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Names a connection from `CLIENT TRACKING ON` to `OFF`.
@@ -51,6 +53,8 @@ pub(super) struct TrackedKeys {
     prefixes: BTreeMap<Bytes, BTreeSet<TrackerId>>,
     /// The keys that `NOLOOP` trackers are writing: the events so far, less those that they have surely caused.
     foreign_events: BTreeMap<(Bytes, TrackerId), i64>,
+    /// The version of the users that the trackers' rights are at least as new as.
+    users_version: Option<u64>,
     tail: Option<(Arc<ChangeTail>, Task<()>)>,
 }
 
@@ -58,9 +62,11 @@ pub(super) struct TrackedKeys {
 pub(super) struct Tracker {
     client: Arc<RedisClientInfo>,
     /// The node, acting for its user.
-    pub(super) node: Node,
-    /// The id of the client that gets its invalidations instead, and that client.
-    pub(super) redirect: Option<(u64, Weak<RedisClientInfo>)>,
+    node: Node,
+    /// That user's rights when they were last checked, and what follows from them.
+    rights: Option<UserRights>,
+    visible: VisibleKeys,
+    pub(super) redirect: Option<Redirect>,
     /// Empty unless it is in `BCAST` mode.
     pub(super) prefixes: Vec<Bytes>,
     /// Whether it has read anything since it was last told to drop everything.
@@ -86,6 +92,7 @@ impl TrackingTable {
             last_evicted: Default::default(),
             prefixes: BTreeMap::new(),
             foreign_events: BTreeMap::new(),
+            users_version: None,
             tail: None,
         })))
     }
@@ -110,15 +117,18 @@ impl TrackingTable {
             Some(running) => running,
             None => {
                 let tail = Arc::new(node.tail_changes()?);
-                (Arc::clone(&tail), spawn(Arc::clone(self).follow(tail)))
+                (Arc::clone(&tail), spawn(Arc::clone(self).follow(tail, node.clone())))
             }
         };
         keys.tail = Some((Arc::clone(&tail), task));
         keys.last_id += 1;
         let id = keys.last_id;
+        let rights = current_rights(node);
         let tracker = Tracker {
             client: Arc::clone(client),
             node: node.clone(),
+            visible: VisibleKeys::new(rights.as_ref()),
+            rights,
             redirect: None,
             prefixes: Vec::new(),
             has_read: false,
@@ -130,13 +140,20 @@ impl TrackingTable {
         Ok((id, tail))
     }
 
-    async fn follow(self: Arc<Self>, tail: Arc<ChangeTail>) {
+    async fn follow(self: Arc<Self>, tail: Arc<ChangeTail>, node: Node) {
         let invalidate = |changed: ChangedKeys| {
             let mut table = self.lock();
             // An aborted task may still be running, and its events must not be counted twice.
             if table.tail.as_ref().is_some_and(|(current, _)| Arc::ptr_eq(current, &tail)) {
+                let version = node.users().ok().map(|users| users.version);
+                if std::mem::replace(&mut table.users_version, version) != version {
+                    table.check_all_rights();
+                }
                 match changed {
-                    ChangedKeys::Some(keys) => keys.into_iter().for_each(|key| table.invalidate(&key.into_bytes())),
+                    ChangedKeys::Some { keys, flushed } => {
+                        keys.iter().for_each(|key| table.invalidate(key));
+                        table.invalidate_flushed(&flushed);
+                    }
                     ChangedKeys::All => table.invalidate_all(),
                 }
             }
@@ -144,7 +161,7 @@ impl TrackingTable {
         let check_rights = async {
             loop {
                 sleep(RIGHTS_CHECK_INTERVAL).await;
-                self.lock().disconnect_forbidden();
+                self.lock().check_all_rights();
             }
         };
         // Only a panic ends it. Clients drop their caches when they lose their connections.
@@ -161,6 +178,11 @@ impl TrackedKeys {
     }
 
     pub(super) fn remove_tracker(&mut self, id: TrackerId) {
+        let tracker = self.tracker(id);
+        // The client may not notice for long that the node has closed a connection of its pool.
+        if tracker.redirect.is_some() && (tracker.client.is_aborted() || tracker.client.must_close()) {
+            tracker.invalidate_all();
+        }
         self.remove_prefixes(id);
         for key in take(&mut self.tracker(id).writing) {
             self.foreign_events.remove(&(key, id));
@@ -188,16 +210,28 @@ impl TrackedKeys {
         }
     }
 
-    /// Closes the connections whose users have lost the right to a prefix.
-    fn disconnect_forbidden(&mut self) {
-        let is_forbidden = |it: &Tracker| {
-            !it.prefixes.is_empty() && it.node.authorize(|rights| check_prefixes(rights, &it.prefixes)).is_err()
-        };
-        let forbidden: Vec<_> = self.trackers.iter().filter(|(_, it)| is_forbidden(it)).map(|(id, _)| *id).collect();
-        for id in forbidden {
+    pub(super) fn set_user(&mut self, id: TrackerId, node: &Node) {
+        self.tracker(id).node = node.clone();
+        self.check_rights(id);
+    }
+
+    fn check_all_rights(&mut self) {
+        Vec::from_iter(self.trackers.keys().copied()).into_iter().for_each(|id| self.check_rights(id));
+    }
+
+    /// If a tracker's rights have changed, it may hear no more of what it has cached. Without the right to one of its
+    /// prefixes, it is disconnected.
+    fn check_rights(&mut self, id: TrackerId) {
+        let tracker = self.tracker(id);
+        let rights = current_rights(&tracker.node);
+        if rights == tracker.rights {
+            return;
+        }
+        (tracker.visible, tracker.rights) = (VisibleKeys::new(rights.as_ref()), rights);
+        tracker.invalidate_all();
+        if !tracker.prefixes.is_empty() && tracker.node.authorize(|it| check_prefixes(it, &tracker.prefixes)).is_err() {
+            tracker.client.abort();
             self.remove_prefixes(id);
-            self.tracker(id).send(InvalidationInbox::add_all);
-            self.tracker(id).client.abort();
         }
     }
 
@@ -262,13 +296,16 @@ impl TrackedKeys {
         }
     }
 
-    fn invalidate(&mut self, key: &Bytes) {
+    fn invalidate(&mut self, changed: &Key) {
+        let (key, trackers) = (&changed.clone().into_bytes(), &self.trackers);
+        let may_know = |id: &TrackerId| trackers.get(id).is_none_or(|it| it.visible.contains(changed));
         let of_key = (key.clone(), TrackerId::MIN)..=(key.clone(), TrackerId::MAX);
-        self.foreign_events.range_mut(of_key.clone()).for_each(|(_, events)| *events += 1);
+        let writers = self.foreign_events.range_mut(of_key.clone()).filter(|((_, id), _)| may_know(id));
+        writers.for_each(|(_, events)| *events += 1);
         let readers = self.reads.range(of_key).map(|(_, id)| id);
         let listeners = self.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix)).flat_map(|(_, ids)| ids);
         let is_told_now = |id: &TrackerId| !self.foreign_events.contains_key(&(key.clone(), *id));
-        let told: Vec<_> = readers.chain(listeners).copied().filter(is_told_now).collect();
+        let told: Vec<_> = readers.chain(listeners).copied().filter(may_know).filter(is_told_now).collect();
         told.into_iter().for_each(|id| self.invalidate_for(id, key));
     }
 
@@ -286,20 +323,34 @@ impl TrackedKeys {
         }
     }
 
+    /// Tells the trackers that may know of one of these keys to drop everything.
+    fn invalidate_flushed(&mut self, keys: &[Key]) {
+        let may_know = |tracker: &Tracker| keys.iter().any(|key| tracker.visible.contains(key));
+        if keys.is_empty() {
+            return;
+        }
+        if self.trackers.values().all(may_know) {
+            return self.invalidate_all();
+        }
+        self.trackers.values_mut().filter(|it| may_know(it)).for_each(Tracker::invalidate_all);
+    }
+
     pub(super) fn invalidate_all(&mut self) {
         (self.reads, self.read_bytes) = (BTreeSet::new(), 0);
         // Events may be missing from the counts.
         self.foreign_events.clear();
-        for tracker in self.trackers.values_mut() {
-            tracker.unanswered.values_mut().for_each(|is_invalidated| *is_invalidated = true);
-            if take(&mut tracker.has_read) || !tracker.prefixes.is_empty() {
-                tracker.send(InvalidationInbox::add_all);
-            }
-        }
+        self.trackers.values_mut().for_each(Tracker::invalidate_all);
     }
 }
 
 impl Tracker {
+    fn invalidate_all(&mut self) {
+        self.unanswered.values_mut().for_each(|is_invalidated| *is_invalidated = true);
+        if take(&mut self.has_read) || !self.prefixes.is_empty() {
+            self.send(InvalidationInbox::add_all);
+        }
+    }
+
     fn prefix_of(&self, key: &[u8]) -> Option<&Bytes> {
         self.prefixes.iter().find(|prefix| key.starts_with(prefix))
     }
@@ -309,17 +360,14 @@ impl Tracker {
     }
 
     fn send(&self, add: impl FnOnce(&InvalidationInbox)) {
-        let Some((id, receiver)) = &self.redirect else { return add(&self.client.invalidations) };
-        match receiver.upgrade() {
-            Some(receiver) => add(&receiver.invalidations),
-            None => self.client.invalidations.add_broken_redirect(*id),
+        match &self.redirect {
+            Some(redirect) => redirect.send(&self.client, add),
+            None => add(&self.client.invalidations),
         }
     }
 }
 
-/// Checks that a user may learn the names of all keys with these prefixes.
-pub(super) fn check_prefixes(rights: &UserRights, prefixes: &[Bytes]) -> Result<(), AccessDenied> {
-    let needs = [RequiredAccess::Read, RequiredAccess::Watch];
-    let is_allowed = |prefix: &Bytes| needs.iter().any(|need| rights.has_prefix_for(*need, prefix));
-    if prefixes.iter().all(is_allowed) { Ok(()) } else { Err(AccessDenied::Key("CLIENT")) }
+/// Returns the rights of a node's user. `None`: all. A login that has ended has none.
+fn current_rights(node: &Node) -> Option<UserRights> {
+    node.caller_rights_if_restricted().unwrap_or_else(|_ended| Some(UserRights::default()))
 }

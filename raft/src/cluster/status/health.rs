@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -89,8 +90,12 @@ impl StatusMonitor {
             is_memory_full: self.is_memory_full(),
             import_evicted_keys: self.evicted_by_imports(),
             ports: self.ports.get().copied(),
-            redis_address: self.redis_address.get().cloned(),
+            redis_address: self.redis_address.get().filter(|_| self.wants_redis_clients()).cloned(),
         }
+    }
+
+    pub(super) fn wants_redis_clients(&self) -> bool {
+        !self.ctx.tasks.is_stopping() && !self.is_cut_off.load(Relaxed)
     }
 
     /// Returns the health of the members that have reported lately.

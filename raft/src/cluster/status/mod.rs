@@ -1,6 +1,7 @@
 //! Status, readiness, metrics and alerts. [`StatusMonitor`] owns the peers' latest [`reports`]. All
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use steadfast_codec::limits;
@@ -37,13 +38,15 @@ pub(crate) struct StatusMonitor {
     pub(crate) peer_reports: PeerReports,
     pub(crate) ports: OnceLock<ClientPorts>,
     pub(crate) redis_address: OnceLock<String>,
+    /// Whether the plain Redis port has found that this node has lost its majority.
+    pub(crate) is_cut_off: AtomicBool,
     imports: Mutex<ImportEvictionTracker>,
 }
 
 impl StatusMonitor {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
-        let (peer_reports, ports, redis_address, imports) = Default::default();
-        Self { ctx, replicas, leaders, peer_reports, ports, redis_address, imports }
+        let (peer_reports, ports, redis_address, is_cut_off, imports) = Default::default();
+        Self { ctx, replicas, leaders, peer_reports, ports, redis_address, is_cut_off, imports }
     }
 
     pub(crate) fn why_not_ready(&self) -> Option<String> {

@@ -34,6 +34,8 @@ struct ReceivedPeerReport {
     disk_total_bytes: u64,
     replicas: Vec<ReplicaReport>,
     health: Option<NodeHealthReport>,
+    /// From the last report that had one.
+    redis_address: Option<String>,
 }
 
 impl PeerReports {
@@ -41,7 +43,11 @@ impl PeerReports {
         let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
         let (received_at, replicas, health) = (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
         let mut latest = self.lock();
-        latest.insert(node, ReceivedPeerReport { received_at, disk_free_bytes, disk_total_bytes, replicas, health });
+        let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
+        let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
+        let report =
+            ReceivedPeerReport { received_at, disk_free_bytes, disk_total_bytes, replicas, health, redis_address };
+        latest.insert(node, report);
         // Nodes that have left the cluster are silent: they go first.
         while limits::NODES_MAX < latest.len() {
             let oldest = latest.iter().min_by_key(|(_, report)| report.received_at).map(|(node, _)| *node);
@@ -137,12 +143,21 @@ impl StatusMonitor {
         let of = |&node: &NodeId| {
             if node == me {
                 let (address, is_up) = (self.redis_address.get().cloned(), !self.ctx.tasks.is_stopping());
-                return RedisNode { node, is_local: true, address, is_up };
+                let is_serving = address.is_some() && self.wants_redis_clients();
+                return RedisNode { node, is_local: true, address, is_up, is_serving };
             }
             let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected);
             let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), UP_SILENCE_MAX);
-            let address = self.peer_reports.lock().get(&node).and_then(|it| it.health.as_ref()?.redis_address.clone());
-            RedisNode { node, is_local: false, address, is_up }
+            let reports = self.peer_reports.lock();
+            let report = reports.get(&node);
+            let is_serving = is_up && report.and_then(|it| it.health.as_ref()?.redis_address.as_ref()).is_some();
+            RedisNode {
+                node,
+                is_local: false,
+                address: report.and_then(|it| it.redis_address.clone()),
+                is_up,
+                is_serving,
+            }
         };
         table.cluster_map().nodes().keys().map(of).collect()
     }

@@ -368,6 +368,7 @@ where
         | PeerRequestKind::StateHash
         | PeerRequestKind::ProbeHistory
         | PeerRequestKind::Inspect
+        | PeerRequestKind::RedisClients
         | PeerRequestKind::Claim
         | PeerRequestKind::Release
         | PeerRequestKind::InitializeGroup => {

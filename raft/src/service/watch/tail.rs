@@ -33,9 +33,9 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub enum ChangedKeys {
-    /// One for each event, so a key may repeat.
-    Some(Vec<Key>),
-    /// There was a flush or a gap, or a shard is out of reach.
+    /// One for each event, so a key may repeat. Those that a flush or a deletion by prefix has removed are apart.
+    Some { keys: Vec<Key>, flushed: Vec<Key> },
+    /// There was a gap, as after a large flush, or a shard is out of reach.
     All,
 }
 
@@ -148,6 +148,9 @@ fn changed_keys(from: WatchEventCursor, mut page: WatchEventPage) -> ChangedKeys
     if from < page.start {
         return ChangedKeys::All;
     }
-    let keys = std::iter::from_fn(|| page.pop()).map(|event| (event.operation != DELPREFIX.name).then_some(event.key));
-    keys.collect::<Option<_>>().map_or(ChangedKeys::All, ChangedKeys::Some)
+    let (mut keys, mut flushed) = (Vec::new(), Vec::new());
+    while let Some(event) = page.pop() {
+        if event.operation == DELPREFIX.name { &mut flushed } else { &mut keys }.push(event.key);
+    }
+    ChangedKeys::Some { keys, flushed }
 }

@@ -112,7 +112,10 @@ fn request_kind_numbers_are_stable() {
     let tags: Vec<u8> = PeerRequestKind::ALL.into_iter().map(|kind| kind as u8).collect();
     assert_eq!(
         tags,
-        [1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 50, 43, 44, 45, 46, 47, 33, 34, 35]
+        [
+            1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 50, 43, 44, 45, 46, 47, 48, 33,
+            34, 35
+        ]
     );
     for tag in 0..=u8::MAX {
         assert_eq!(PeerRequestKind::from_tag(tag).map(|kind| kind as u8), Some(tag).filter(|t| tags.contains(t)));

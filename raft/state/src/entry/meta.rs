@@ -73,6 +73,8 @@ pub enum MetaCommand {
     RaiseRevision(Revision),
     /// Has the replicas of any shard compare their states after this entry. It changes nothing.
     CompareStates,
+    /// Names the node that Sentinel clients are sent to. Ignored unless it has the next epoch. Since 0.4.
+    SetSentinelMaster(SentinelMaster),
 }
 
 /// The backup that was last restored into a cluster.
@@ -81,6 +83,14 @@ pub struct RestoreRecord {
     /// The checksum of its file.
     pub backup: u64,
     pub is_complete: bool,
+}
+
+/// The node that Sentinel clients are sent to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SentinelMaster {
+    /// Counts the masters so far.
+    pub epoch: u64,
+    pub node: NodeId,
 }
 
 /// The first map of a cluster. It says where everything is, rather than how to compute it: an

@@ -367,3 +367,21 @@ fn large_states_load_from_chunks_of_any_size() {
         assert_eq!(loader.finish(), Ok(state.clone()), "in pieces of {size} bytes");
     }
 }
+
+#[test]
+fn sentinel_master_changes_only_by_epoch_and_outlasts_a_snapshot() {
+    use steadfast_codec::Encode;
+    use steadfast_codec::types::{LogTime, NodeId, ReleaseVersion};
+    use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
+    use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
+
+    let master = |epoch, node| SentinelMaster { epoch, node: NodeId(node) };
+    assert_eq!(MetaCommand::SetSentinelMaster(master(1, 2)).to_bytes(), unhex("11 0000000000000001 00000002"));
+    let changes = [master(1, 2), master(2, 3), master(2, 1), master(4, 1)].map(MetaCommand::SetSentinelMaster);
+    let commands = [MetaCommand::Release(ReleaseVersion::V0_4)].into_iter().chain(changes).map(LogCommand::Meta);
+    let (mut state, mut loader) = (ShardStateMachine::default(), SnapshotStateLoader::default());
+    let commands = commands.collect();
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+    assert_eq!(loader.finish().expect("it is whole").cluster_map().sentinel_master(), Some(master(2, 3)));
+}

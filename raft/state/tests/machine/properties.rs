@@ -265,6 +265,7 @@ impl ReferenceStateModel {
             | MetaCommand::MembershipChanged { .. }
             | MetaCommand::Release(_)
             | MetaCommand::SetEvictionPolicy(_)
+            | MetaCommand::SetSentinelMaster(_)
             | MetaCommand::Users(_)
             | MetaCommand::Libraries(_)
             | MetaCommand::Namespaces(_)
@@ -314,6 +315,7 @@ fn is_covered_by_model(command: &LogCommand) -> bool {
                 | MetaCommand::MembershipChanged { .. }
                 | MetaCommand::Release(_)
                 | MetaCommand::SetEvictionPolicy(_)
+                | MetaCommand::SetSentinelMaster(_)
                 | MetaCommand::Users(_)
                 | MetaCommand::Libraries(_)
                 | MetaCommand::Namespaces(_)

@@ -23,7 +23,7 @@ use steadfast_codec::{
 
 use super::eviction::EvictionLimitsAndReads;
 use super::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
-use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, ShardRecord};
+use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, SentinelMaster, ShardRecord};
 use super::{LogCommand, TimestampedLogCommands};
 
 mod request;
@@ -160,8 +160,10 @@ layout!(enum MetaCommand, "meta command" {
     14 => Restore(record),
     15 => RaiseRevision(floor),
     16 => CompareStates,
+    17 => SetSentinelMaster(master),
 });
 layout!(struct RestoreRecord { backup, is_complete });
+layout!(struct SentinelMaster { epoch, node });
 layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });
 layout!(struct PeerAndHttpAddresses { peer, http });
 layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });

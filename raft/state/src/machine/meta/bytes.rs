@@ -16,6 +16,8 @@
 //!   users | libraries | namespaces
 //!   in version 9:
 //!   option replicas u16 | option last backup u64 | option (restored backup u64 | is complete u8)
+//!   in version 10:
+//!   option (epoch u64 | master of Sentinel u32)
 //!
 //!   addresses, records, change, request, users, libraries, namespaces: as in entries
 //! ```
@@ -54,6 +56,9 @@ impl ClusterMap {
         if 9 <= content {
             (self.replica_count, self.last_backup_at, self.restore).put(out);
         }
+        if 10 <= content {
+            self.sentinel_master.put(out);
+        }
     }
 
     pub(crate) fn needs_version_9(&self) -> bool {
@@ -88,6 +93,9 @@ impl ClusterMap {
         }
         if 9 <= content {
             (meta.replica_count, meta.last_backup_at, meta.restore) = input.read()?;
+        }
+        if 10 <= content {
+            meta.sentinel_master = input.read()?;
         }
         Ok(meta)
     }

@@ -36,7 +36,9 @@ use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
-use crate::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, ShardRecord};
+use crate::entry::meta::{
+    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, SentinelMaster, ShardRecord,
+};
 use crate::entry::namespace::NamespaceTable;
 
 mod bytes;
@@ -61,6 +63,7 @@ pub struct ClusterMap {
     namespaces: Arc<NamespaceTable>,
     /// `None`: as many as at bootstrap.
     replica_count: Option<u16>,
+    sentinel_master: Option<SentinelMaster>,
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
 }
@@ -143,6 +146,10 @@ impl ClusterMap {
         let data_shards = self.shards.values().filter(|record| record.group.shard != ShardId::META);
         let at_bootstrap = || data_shards.map(|it| it.replicas.len()).fold(limits::REPLICAS_MIN as usize, usize::max);
         self.replica_count.map_or_else(at_bootstrap, usize::from)
+    }
+
+    pub fn sentinel_master(&self) -> Option<SentinelMaster> {
+        self.sentinel_master
     }
 
     /// Returns the instant of the latest backup that was stored.
@@ -242,6 +249,7 @@ impl ClusterMap {
             }
             MetaCommand::Release(release) => self.release < *release,
             MetaCommand::SetEvictionPolicy(policy) => self.eviction != *policy,
+            MetaCommand::SetSentinelMaster(master) => master.epoch == self.sentinel_master.map_or(0, |it| it.epoch) + 1,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
@@ -282,6 +290,7 @@ impl ClusterMap {
             MetaCommand::MembershipChanged { shard, completed, .. } => self.end_membership_change(*shard, *completed),
             MetaCommand::Release(release) => self.release = *release,
             MetaCommand::SetEvictionPolicy(policy) => self.eviction = *policy,
+            MetaCommand::SetSentinelMaster(master) => self.sentinel_master = Some(*master),
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),

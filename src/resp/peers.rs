@@ -1,0 +1,55 @@
+//! Makes the plain ports of all nodes one server to `CLIENT LIST`, `KILL`, `UNBLOCK` and `REDIRECT`: behind a load
+//! balancer, a program's connections reach any of them. Cluster clients ask each node themselves.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use steadfast_codec::types::NodeId;
+use steadfast_codec::{Decode, Encode};
+use steadfast_raft::service::inspect::InspectionTopic;
+
+use super::client_id::is_id_of_node;
+use super::port::RedisPortState;
+use super::question::ClientQuestion;
+
+impl RedisPortState {
+    /// Answers the other nodes' questions about this port's clients, for as long as it lives.
+    pub(crate) fn answer_peers(self: &Arc<Self>) {
+        let port = Arc::downgrade(self);
+        self.node.set_inspection_handler(
+            InspectionTopic::RedisClients,
+            Box::new(move |question| Box::pin(ready(port.upgrade().and_then(|port| port.answer(question))))),
+        );
+    }
+
+    fn answer(&self, question: Bytes) -> Option<Bytes> {
+        let (clients, ids) = (&self.clients, self.client_ids());
+        Some(match ClientQuestion::decode(question).ok()? {
+            ClientQuestion::List { args } => Bytes::from(clients.list(&args, ids).ok()?).to_bytes(),
+            ClientQuestion::Kill { caller, args } => clients.kill(&args, ids, caller).ok()?.to_bytes(),
+            ClientQuestion::Unblock { args } => clients.unblock(&args, ids).ok()?.to_bytes(),
+            ClientQuestion::Deliver { deliveries } => {
+                let receive = |it| self.redirects.receive(it, |id| clients.find(id, ids));
+                deliveries.into_iter().map(receive).collect::<Vec<_>>().to_bytes()
+            }
+        })
+    }
+
+    /// Returns the answers of the other nodes, without those that give none.
+    pub(super) async fn ask_peers<T: Decode>(&self, question: &ClientQuestion) -> Vec<T> {
+        let peers = self.node.redis_nodes().into_iter().filter(|it| it.is_up && !it.is_local && self.cluster.is_none());
+        let ask = async |peer: NodeId| {
+            let answer = question.ask(&self.node, peer).await;
+            answer.inspect_err(|why| tracing::debug!(%peer, why, "the clients of a node are left out")).ok()
+        };
+        join_all(peers.map(|it| ask(it.node))).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the other node that has given out a client id.
+    pub(super) fn peer_of_client(&self, id: u64) -> Option<NodeId> {
+        let peers = self.node.redis_nodes().into_iter().filter(|it| !it.is_local && self.cluster.is_none());
+        peers.map(|it| it.node).find(|node| is_id_of_node(id, *node))
+    }
+}
