@@ -161,7 +161,9 @@ impl CommandCounters {
             RedisReply::List(list) | RedisReply::Set(list) if list.is_empty() => self.misses += 1,
             RedisReply::Map(pairs) if pairs.is_empty() => self.misses += 1,
             RedisReply::Bytes(_) | RedisReply::List(_) | RedisReply::Set(_) | RedisReply::Map(_) => self.hits += 1,
-            RedisReply::WithMessages(reply, _) => self.count_hits_and_misses(call, reply),
+            RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => {
+                self.count_hits_and_misses(call, reply)
+            }
             RedisReply::Done
             | RedisReply::Integer(_)
             | RedisReply::Number(_)

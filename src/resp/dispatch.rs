@@ -210,7 +210,8 @@ impl RedisSession {
                 continue;
             }
             let in_flight = pipeline.reserve_round(wire).await?;
-            let sender = RespShardBatchExecutor { client: &self.client, node: &self.login.node, consistency, tracking };
+            let sender =
+                RespShardBatchExecutor { client: &self.client, node: self.node_for_calls(), consistency, tracking };
             let round = {
                 let round = pin!(pipeline.execute_round(&self.port, sender, &mut wire.memory));
                 push_while(self.tracking.receiver(self.protocol), round, &mut wire.replies, &mut wire.stream).await

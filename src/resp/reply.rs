@@ -99,7 +99,7 @@ impl ReplyBuffer {
             }
             RedisReply::Failed(failure) => self.put_error_masking_retryable(failure),
             RedisReply::Error(text) => self.put_text(b'-', text),
-            RedisReply::WithMessages(reply, _) => self.put(reply, protocol),
+            RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => self.put(reply, protocol),
         }
     }
 

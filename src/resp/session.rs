@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::clients::{RedisClientDetails, RedisClientInfo};
@@ -67,6 +68,11 @@ impl RedisSession {
     /// Returns the database of the next command: in a transaction, a queued `SELECT` counts.
     pub(super) fn db_for_next_command(&self) -> Database {
         self.transaction.selected_db().unwrap_or(self.db)
+    }
+
+    /// Returns the node, acting for its user, and telling its tracking what scripts read.
+    pub(super) fn node_for_calls(&self) -> &Node {
+        self.tracking.on.as_ref().map_or(&self.login.node, |on| &on.node)
     }
 
     pub(super) fn id(&self) -> u64 {

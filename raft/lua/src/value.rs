@@ -31,7 +31,7 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, is_resp3: bool) -> ml
         Ok(Value::Table(table))
     };
     match output {
-        RedisReply::WithMessages(reply, _) => of(reply),
+        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => of(reply),
         RedisReply::Nil | RedisReply::NilList if is_resp3 => Ok(Value::Nil),
         RedisReply::Nil | RedisReply::NilList => Ok(Value::Boolean(false)),
         RedisReply::Boolean(value) if is_resp3 => Ok(Value::Boolean(*value)),

@@ -93,10 +93,16 @@ impl Node {
         })?;
         let may_cross_shards =
             request.has_scripts() && ReleaseVersion::V0_3 <= self.cluster_release() && self.can_cross_shards();
+        let reports_reads = self.asks_for_script_reads(request);
         if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
-            *options =
-                BatchExecutionContext { is_transaction, script_rights, may_cross_shards, ..self.new_batch_context() };
+            *options = BatchExecutionContext {
+                is_transaction,
+                script_rights,
+                may_cross_shards,
+                reports_reads,
+                ..self.new_batch_context()
+            };
             // The log would not have these, and a leader must not run scripts by other rules than it logs.
             if options.release < ReleaseVersion::V0_3 {
                 options.is_transaction = false;
@@ -111,6 +117,7 @@ impl Node {
             request.modifiers().needs_coordinator() || self.spans_shards(request.keys(), request.calls());
         let mut response = self.send_until_final(request, spans_shards, large_reply, deadline).await?;
         if request.has_scripts() {
+            self.report_script_reads(request, &mut response.body);
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
         check_not_refused(&response.body)?;

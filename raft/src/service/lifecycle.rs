@@ -20,7 +20,6 @@ use super::{Node, NodeInner, dispatch, settings};
 use crate::cluster::bootstrap::ClusterBootstrapper;
 use crate::cluster::membership::{LocalMembershipReconciler, peers};
 use crate::cluster::status::{StatusMonitor, alerts};
-use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::directory::{self, DataDirectory};
 use crate::node::leaders::LeaderBalancer;
@@ -77,7 +76,7 @@ impl Node {
         if inner.ctx.directory.member().is_some() {
             inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
         }
-        Ok(Self { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None })
+        Ok(Self::new(inner))
     }
 
     /// Stops gracefully: hands over leadership and serves forwarded requests until `deadline`. A hung disk is not

@@ -21,6 +21,7 @@ pub mod probe;
 pub mod pubsub;
 pub mod restore;
 pub(crate) mod scan;
+mod script_reads;
 pub(crate) mod scripts;
 mod sentinel;
 pub mod sessions;
@@ -67,6 +68,7 @@ pub struct Node {
     /// The user that it acts for. `None`: an administrator, or the node itself.
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
+    pub(crate) script_reads: Option<script_reads::ScriptReadsListener>,
 }
 
 pub(crate) struct NodeInner {
@@ -92,6 +94,11 @@ pub(crate) struct NodeInner {
 }
 
 impl Node {
+    /// Returns the handle by which the node acts for itself.
+    pub(crate) fn new(inner: Arc<NodeInner>) -> Self {
+        Self { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None, script_reads: None }
+    }
+
     /// Returns a handle that uses `forwarding` for shards led by other nodes.
     pub fn with_forwarding(&self, forwarding: ForwardingMode) -> Self {
         Self { forwarding, ..self.clone() }

@@ -13,7 +13,7 @@ use steadfast_state::machine::meta::NodePhase;
 use tokio::time::{Instant, sleep};
 
 use super::{Node, NodeInner};
-use crate::node::api::{ForwardingMode, RequestError};
+use crate::node::api::RequestError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the master may be missed. A broken connection is made again by then, and a node that stops has answered
@@ -75,7 +75,7 @@ impl Node {
 
 /// Keeps a serving node named, while shard 0 is led here.
 pub(super) async fn run_master_choice(inner: Arc<NodeInner>) {
-    let node = Node { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None };
+    let node = Node::new(inner);
     let mut missed_since = None;
     loop {
         sleep(POLL_INTERVAL).await;

@@ -110,7 +110,7 @@ pub(super) fn reply_to_json(output: &RedisReply) -> Result<Word, Box<Problem>> {
         // As without `redis.setresp(3)`: released clients cannot parse a boolean.
         RedisReply::Boolean(true) => Word::of_integer(1),
         RedisReply::Verbatim(text) => Word::of(&text.slice(VERBATIM_PREFIX_BYTES..)),
-        RedisReply::WithMessages(response, _) => reply_to_json(response)?,
+        RedisReply::WithMessages(response, _) | RedisReply::WithReads(response, _) => reply_to_json(response)?,
         RedisReply::Done => Word::Text("OK".to_owned()),
         RedisReply::Status(text) => Word::Text(text.clone().into_owned()),
         RedisReply::Integer(number) => Word::of_integer(*number),

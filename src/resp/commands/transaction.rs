@@ -33,7 +33,8 @@ pub(super) async fn handle_exec(
     let reports = session.transaction.take_reports();
     let (started, port) = (Instant::now(), &session.port);
     let crosses_shards = session.transaction.crosses_shards(port);
-    let executed = session.transaction.exec(port, &session.login.node).await;
+    let node = session.node_for_calls().clone();
+    let executed = session.transaction.exec(port, &node).await;
     if crosses_shards {
         port.slow_commands().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
     }

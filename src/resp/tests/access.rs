@@ -259,6 +259,23 @@ fn tracking_tells_nothing_of_other_databases_or_of_keys_that_a_user_may_not_read
 }
 
 #[test]
+fn notifications_tell_nothing_of_other_databases() {
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        let setup =
+            "SET ready 1\r\nACL SETUSER ada on >pw ~* &* +@all -select\r\nCONFIG SET notify-keyspace-events KEA";
+        assert_eq!(admin.run_inline(setup).await, "+OK +OK +OK");
+        let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
+        ada.send("PSUBSCRIBE *\r\n").await;
+        ada.read_until(":1").await;
+        let writes = "SELECT 1\r\nSET secret 1\r\nFLUSHDB\r\nSELECT 0\r\nSET page 1";
+        assert_eq!(admin.run_inline(writes).await, "+OK +OK +OK +OK +OK");
+        let heard = tokio::time::timeout(Duration::from_secs(9), ada.read_until("page")).await.unwrap();
+        assert!(heard.contains("page") && !heard.contains("secret") && !heard.contains("@1"), "{heard}");
+    });
+}
+
+#[test]
 fn tracking_reveals_no_forbidden_key() {
     with_auth_port(1, async |port| {
         let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;

@@ -124,7 +124,7 @@ fn a_client_that_asks_while_the_master_stops_or_dies_gets_its_successor() {
 }
 
 #[test]
-fn a_master_that_the_others_hear_but_that_cannot_reach_them_is_replaced() {
+fn a_master_that_is_cut_off_from_the_leader_alone_is_replaced() {
     with_nodes(3, 1, async |nodes| {
         let old = nodes.master(0).await.unwrap();
         nodes.transfer_all((old + 1) % 3).await;
@@ -132,6 +132,8 @@ fn a_master_that_the_others_hear_but_that_cannot_reach_them_is_replaced() {
         sleep(Duration::from_secs(8)).await;
         let named = nodes.masters().await;
         assert!(!named.contains(&Some(old)) && named.iter().flatten().count() == 2, "{named:?}");
+        let replicas = nodes.ask((old + 2) % 3, "SENTINEL REPLICAS main").await;
+        assert!(replicas.contains("s_down"), "the node that still hears it sends no client there: {replicas}");
     });
 }
 

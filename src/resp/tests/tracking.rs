@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{sleep, timeout};
 
+use super::nodes::with_nodes;
 use super::*;
 
 const FLUSH: &str = ">2 $10 invalidate _";
@@ -66,6 +67,49 @@ fn every_kind_of_read_is_invalidated_once_by_every_kind_of_change() {
         cache.run_tracked("GET k\r\nCLIENT TRACKING OFF").await;
         other.run_inline("SET k 1").await;
         assert_eq!((cache.pushes().await.as_str(), port.tracking.counts()), ("", [0; 3]));
+    });
+}
+
+/// Reads the key that `{t}:pointer` names.
+const FOLLOW: &str = "EVAL \"return redis.call('GET', redis.call('GET', KEYS[1]))\" 1 {t}:pointer";
+
+#[test]
+fn what_a_script_reads_is_tracked_at_every_node() {
+    for shards in [1, 4] {
+        with_nodes(3, shards, async |nodes| {
+            let library = "#!lua name=l\\nredis.register_function('f', function() return redis.call('GET', 'k') end)";
+            assert_eq!(nodes.ask(0, &format!("FUNCTION LOAD \"{library}\"\r\nSET {{t}}:pointer k")).await, "$1 l +OK");
+            let other = "EVAL_RO \"return redis.call('GET', 'j')\" 0";
+            let cases = [
+                ("", FOLLOW.to_owned(), "k"),
+                ("NOLOOP", format!("SET j 0\r\nFCALL f 0\r\nSET x 1\r\n{other}"), "j k"),
+                ("", format!("MULTI\r\nSET x 1\r\n{FOLLOW}\r\nEXEC"), "k"),
+                ("", "EVAL \"redis.call('PUBLISH', 'c', redis.call('GET', 'k')) return 1\" 0".to_owned(), "k"),
+                ("OPTIN", format!("{other}\r\nCLIENT CACHING YES\r\n{FOLLOW}\r\n{other}"), "k"),
+                ("OPTOUT", format!("CLIENT CACHING NO\r\n{FOLLOW}\r\n{other}"), "j"),
+            ];
+            for (at, (options, reads, tracked)) in cases.iter().enumerate() {
+                nodes.ask(0, "MSET k 0 j 0").await;
+                let mut cache = RespTestClient::connect_and_track(&nodes.ports[at % 3], options).await;
+                let replies = cache.run_tracked(reads).await;
+                assert!(!replies.contains("invalidate") && !replies.contains('-'), "{reads}: {replies}");
+                nodes.ask(0, "SET j 1").await;
+                let first = cache.pushes().await;
+                nodes.ask(0, "SET k 1").await;
+                let expected: Vec<_> = tracked.split(' ').map(invalidate).collect();
+                assert_eq!(format!("{first} {}", cache.pushes().await).trim(), expected.join(" "), "{reads}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_script_whose_reads_are_unknown_invalidates_everything() {
+    with_port(1, async |port| {
+        let mut cache = RespTestClient::connect_and_track(&port, "").await;
+        let many = "EVAL \"for i = 1, 1100 do redis.call('GET', string.rep('k', 1000) .. i) end return 1\" 0";
+        cache.send(format!("{many}\r\n")).await;
+        assert_eq!(cache.read_until("_").await, format!(":1 {FLUSH}"));
     });
 }
 

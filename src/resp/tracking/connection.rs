@@ -64,6 +64,8 @@ pub(crate) struct ActiveTracking {
     client: Arc<RedisClientInfo>,
     id: TrackerId,
     tail: Arc<ChangeTail>,
+    /// Acts for its user, and reports what scripts read to the table.
+    pub(in crate::resp) node: Node,
     pub(in crate::resp) mode: TrackingMode,
     pub(in crate::resp) is_noloop: bool,
     pub(in crate::resp) caching: CachingException,
@@ -96,10 +98,20 @@ impl ConnectionTracking {
             off => {
                 let added = port.tracking.add_tracker(client, node);
                 let (id, tail) = added.map_err(|why| request_error_reply(&RequestError::NotApplied(why)))?;
-                let (port, client) = (Arc::clone(port), Arc::clone(client));
+                let (node, port, client) =
+                    (port.tracking.listen_to_scripts(id, node), Arc::clone(port), Arc::clone(client));
                 let (caching, written) = (CachingException::No, BTreeSet::new());
-                let on =
-                    off.insert(Box::new(ActiveTracking { port, client, id, tail, mode, is_noloop, caching, written }));
+                let on = off.insert(Box::new(ActiveTracking {
+                    port,
+                    client,
+                    id,
+                    tail,
+                    node,
+                    mode,
+                    is_noloop,
+                    caching,
+                    written,
+                }));
                 // Only so that earlier writes cause no invalidations: a shard out of reach invalidates everything.
                 on.tail.catch_up(|_| true).await;
                 on
@@ -119,8 +131,9 @@ impl ConnectionTracking {
     }
 
     /// Follows a login.
-    pub(in crate::resp) fn set_user(&self, node: &Node) {
-        if let Some(on) = &self.on {
+    pub(in crate::resp) fn set_user(&mut self, node: &Node) {
+        if let Some(on) = &mut self.on {
+            on.node = on.port.tracking.listen_to_scripts(on.id, node);
             on.port.tracking.lock().set_user(on.id, node);
         }
     }
@@ -231,6 +244,9 @@ impl ActiveTracking {
             let script = call.as_script().filter(|script| script.operation.is_none());
             if tracks_reads && (!call.is_write() || script.is_some()) {
                 call.keys().for_each(|key| table.begin_read(self.id, key));
+            }
+            if script.is_some() {
+                table.begin_script(self.id, call, tracks_reads);
             }
             if call.is_write() && !script.is_some_and(|script| script.is_read_only) {
                 // A script may write keys that it does not name.

@@ -9,7 +9,7 @@
 //! A client never keeps a value without an invalidation following any later change:
 //!
 //! 1. A key is registered before it is read, and the read is linearizable. So every change that the read misses is
-//!    reported after the registration.
+//!    reported after the registration. For [`scripts`], changes are remembered until their keys are known.
 //! 2. An invalidation that may have overtaken the reply about its key is repeated after that reply.
 //! 3. What the table or an inbox has no room for is invalidated, never forgotten.
 //! 4. The reply to a connection's own write waits for the invalidations that the write causes.
@@ -22,5 +22,6 @@ pub(super) mod connection;
 pub(super) mod inbox;
 mod own_writes;
 pub(super) mod redirect;
+mod scripts;
 pub(super) mod table;
 mod visibility;

@@ -17,10 +17,12 @@ use steadfast_raft::service::Node;
 use steadfast_raft::service::watch::tail::{ChangeTail, ChangedKeys};
 use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
+use steadfast_state::entry::call::RedisCall;
 use tokio::time::sleep;
 
 use super::inbox::{InvalidationInbox, KEY_OVERHEAD_BYTES};
 use super::redirect::Redirect;
+use super::scripts::{AwaitedScripts, RecentChanges};
 use super::visibility::{VisibleKeys, check_prefixes};
 use crate::resp::capacity::RedisPortMemoryBudgets;
 use crate::resp::clients::RedisClientInfo;
@@ -53,6 +55,7 @@ pub(super) struct TrackedKeys {
     prefixes: BTreeMap<Bytes, BTreeSet<TrackerId>>,
     /// The keys that `NOLOOP` trackers are writing: the events so far, less those that they have surely caused.
     foreign_events: BTreeMap<(Bytes, TrackerId), i64>,
+    changes: RecentChanges,
     /// The version of the users that the trackers' rights are at least as new as.
     users_version: Option<u64>,
     tail: Option<(Arc<ChangeTail>, Task<()>)>,
@@ -75,6 +78,7 @@ pub(super) struct Tracker {
     unanswered: BTreeMap<Bytes, bool>,
     /// Whether it has read keys that are not registered.
     pub(super) has_untracked_reads: bool,
+    scripts: Option<AwaitedScripts>,
     /// Its keys in `foreign_events`.
     writing: Vec<Bytes>,
 }
@@ -92,6 +96,7 @@ impl TrackingTable {
             last_evicted: Default::default(),
             prefixes: BTreeMap::new(),
             foreign_events: BTreeMap::new(),
+            changes: RecentChanges::default(),
             users_version: None,
             tail: None,
         })))
@@ -134,10 +139,17 @@ impl TrackingTable {
             has_read: false,
             unanswered: BTreeMap::new(),
             has_untracked_reads: false,
+            scripts: None,
             writing: Vec::new(),
         };
         keys.trackers.insert(id, tracker);
         Ok((id, tail))
+    }
+
+    /// Returns a handle whose scripts register their reads for a tracker.
+    pub(super) fn listen_to_scripts(self: &Arc<Self>, id: TrackerId, node: &Node) -> Node {
+        let table = Arc::clone(self);
+        node.reporting_script_reads(move |call, keys| table.lock().add_script_reads(id, call, keys.as_deref()))
     }
 
     async fn follow(self: Arc<Self>, tail: Arc<ChangeTail>, node: Node) {
@@ -183,6 +195,7 @@ impl TrackedKeys {
         if tracker.redirect.is_some() && (tracker.client.is_aborted() || tracker.client.must_close()) {
             tracker.invalidate_all();
         }
+        self.end_scripts(id);
         self.remove_prefixes(id);
         for key in take(&mut self.tracker(id).writing) {
             self.foreign_events.remove(&(key, id));
@@ -261,8 +274,43 @@ impl TrackedKeys {
         }
     }
 
+    /// Registers a script that is about to be sent.
+    pub(super) fn begin_script(&mut self, id: TrackerId, call: &RedisCall, is_tracked: bool) {
+        let mut scripts = self.tracker(id).scripts.take().unwrap_or_else(|| self.changes.begin());
+        scripts.add(call, is_tracked);
+        self.tracker(id).scripts = Some(scripts);
+    }
+
+    /// Registers the keys that a script has read, and invalidates those that have changed since it was sent.
+    fn add_script_reads(&mut self, id: TrackerId, call: &RedisCall, keys: Option<&[Bytes]>) {
+        let tracker = self.trackers.get_mut(&id).expect("only its connection removes a tracker");
+        if tracker.scripts.as_ref().is_some_and(|scripts| !scripts.is_tracked(call)) {
+            return;
+        }
+        let Some((keys, changes)) = keys.zip(tracker.scripts.as_ref().and_then(|it| self.changes.since(it))) else {
+            tracker.has_untracked_reads = true;
+            return;
+        };
+        let read: BTreeSet<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+        let missed = changes.filter(|key| read.contains(key.as_bytes()) && tracker.visible.contains(key));
+        let missed: BTreeSet<_> = missed.map(|key| (key.clone().into_bytes(), id)).collect();
+        keys.iter().for_each(|key| self.begin_read(id, key));
+        for entry in missed {
+            if !self.foreign_events.contains_key(&entry) {
+                self.invalidate_for(id, &entry.0);
+            }
+        }
+    }
+
+    fn end_scripts(&mut self, id: TrackerId) {
+        if let Some(scripts) = self.tracker(id).scripts.take() {
+            self.changes.end(scripts);
+        }
+    }
+
     /// Repeats the invalidations that may have overtaken a tracker's replies, which are now ahead of them.
     pub(super) fn end_reads(&mut self, id: TrackerId) {
+        self.end_scripts(id);
         let tracker = self.trackers.get_mut(&id).expect("only its connection removes a tracker");
         if take(&mut tracker.has_untracked_reads) {
             tracker.send(InvalidationInbox::add_all);
@@ -297,6 +345,7 @@ impl TrackedKeys {
     }
 
     fn invalidate(&mut self, changed: &Key) {
+        self.changes.record(changed);
         let (key, trackers) = (&changed.clone().into_bytes(), &self.trackers);
         let may_know = |id: &TrackerId| trackers.get(id).is_none_or(|it| it.visible.contains(changed));
         let of_key = (key.clone(), TrackerId::MIN)..=(key.clone(), TrackerId::MAX);
@@ -346,6 +395,7 @@ impl TrackedKeys {
 impl Tracker {
     fn invalidate_all(&mut self) {
         self.unanswered.values_mut().for_each(|is_invalidated| *is_invalidated = true);
+        self.has_untracked_reads |= self.scripts.is_some();
         if take(&mut self.has_read) || !self.prefixes.is_empty() {
             self.send(InvalidationInbox::add_all);
         }
@@ -370,4 +420,42 @@ impl Tracker {
 /// Returns the rights of a node's user. `None`: all. A login that has ended has none.
 fn current_rights(node: &Node) -> Option<UserRights> {
     node.caller_rights_if_restricted().unwrap_or_else(|_ended| Some(UserRights::default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::ClientMemoryPools;
+    use crate::resp::clients::RedisClientRegistry;
+    use crate::resp::tests::with_node;
+
+    #[test]
+    fn a_change_between_a_scripts_read_and_its_reply_is_not_missed() {
+        with_node(1, async |node| {
+            let capacity = RedisPortMemoryBudgets::new(&ClientMemoryPools::new(None), node.unread_reply_bytes());
+            let (table, address) = (TrackingTable::new(&capacity.into(), None), ([127, 0, 0, 1], 1).into());
+            let client = RedisClientRegistry::default().register(address, address);
+            let (id, _tail) = table.add_tracker(&client, &node).unwrap();
+            let (mut table, script) = (table.lock(), RedisCall::new(0, Vec::new()));
+            let key = |name: &'static str| Key::try_from(Bytes::from(name)).unwrap();
+            for is_flush in [false, true] {
+                table.invalidate(&key("before"));
+                table.begin_script(id, &script, true);
+                table.invalidate(&key("unread"));
+                if is_flush {
+                    table.invalidate_flushed(&[key("k")])
+                } else {
+                    table.invalidate(&key("k"))
+                }
+                // These may be sent ahead of the reply.
+                client.invalidations.take();
+                table.add_script_reads(id, &script, Some(&["before".into(), "k".into()]));
+                client.invalidations.take();
+                table.end_reads(id);
+                let told = client.invalidations.take().unwrap();
+                let keys = if is_flush { vec![] } else { vec![(None, "k".into())] };
+                assert_eq!((told.is_all, told.keys), (is_flush, keys));
+            }
+        });
+    }
 }

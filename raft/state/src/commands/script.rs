@@ -14,6 +14,7 @@
 //!    same inputs.
 //! 2. A script that fails changes nothing and records nothing.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -69,6 +70,9 @@ pub const FCALL_RO: CommandSpec =
 
 /// Its error for a request to kill a script: each ends by itself, soon.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
+
+/// Most bytes of the keys that the scripts of a batch report as read, each counted with its place in a list.
+const REPORTED_READS_BYTES_MAX: usize = 1 << 20;
 
 const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
 const SEVERAL_SHARDS: Failure = Failure::from_static(
@@ -162,6 +166,11 @@ impl RedisCall {
         Some(ScriptInvocation { text, is_hash, is_read_only, db: self.db, keys, args, operation: None })
     }
 
+    /// Whether it runs a script or function, rather than an operation that is executed like one.
+    pub fn is_lua(&self) -> bool {
+        self.as_script().is_some_and(|script| script.operation.is_none())
+    }
+
     /// Returns the slot that decides where it runs. A script without keys can run anywhere.
     #[inline]
     pub fn slot(&self) -> Option<Slot> {
@@ -201,6 +210,9 @@ pub struct ScriptScratchKeyspace {
     undo: Option<UndoLog>,
     /// Messages to publish once the calls are logged.
     published: Vec<ScriptPublishedMessage>,
+    /// The keys that the running script has read. `None`: they are not asked for, or are too many.
+    reads: Option<BTreeSet<Bytes>>,
+    read_bytes: usize,
     bytes: usize,
     /// The accounted size of the largest key that the last script grew.
     largest_grown_key_size: u64,
@@ -349,6 +361,9 @@ impl ScriptScratchKeyspace {
             return Err(READ_ONLY.into());
         }
         self.check_key_scope(&call)?;
+        if !operation.is_write() {
+            call.keys().for_each(|key| self.note_read(key));
+        }
         if call.is_locked_in(&self.keyspace) {
             return Err(self.locked_out());
         }
@@ -357,6 +372,21 @@ impl ScriptScratchKeyspace {
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
         }
         Ok(self.execute_and_record(&call))
+    }
+
+    fn note_read(&mut self, key: &[u8]) {
+        if self.reads.as_mut().is_some_and(|reads| reads.insert(Bytes::copy_from_slice(key))) {
+            self.read_bytes += key.len() + size_of::<Bytes>();
+            self.reads.take_if(|_| REPORTED_READS_BYTES_MAX < self.read_bytes);
+        }
+    }
+
+    /// A failure stays as it is: others act on its kind, and no client keeps it.
+    fn attach_reads(&mut self, reply: RedisReply) -> RedisReply {
+        match self.reads.take().filter(|_| reply.failure().is_none()) {
+            Some(keys) => RedisReply::WithReads(Box::new(reply), Vec::from_iter(keys)),
+            None => reply,
+        }
     }
 
     fn check_key_scope(&mut self, call: &RedisCall) -> Result<(), Failure> {
@@ -574,6 +604,7 @@ impl ScriptScratchKeyspace {
         let whole = self.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
             for (at, call) in batch.calls().enumerate() {
+                stage.reads = (options.reports_reads && call.is_lua()).then(BTreeSet::new);
                 let output = match options.script_time.trial_run_failure_of_call(at) {
                     Some(why) => why.clone().into(),
                     None => {
@@ -590,7 +621,7 @@ impl ScriptScratchKeyspace {
                     return Err(why.clone());
                 }
                 room = room.saturating_sub(output.approx_bytes());
-                outputs.push(output);
+                outputs.push(stage.attach_reads(output));
             }
             Ok(RedisReply::Done)
         });

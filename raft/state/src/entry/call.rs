@@ -12,6 +12,7 @@
 //!            13 named: as a map
 //!            since 0.3: 14 boolean u8   15 big number: as a number   16 verbatim: as bytes
 //!            since 0.4: 17 raised by a script: as failed
+//!                       18 with reads, only outermost: output | keys u32 | key, as bytes ...
 //! ```
 
 use std::borrow::Cow;
@@ -86,6 +87,8 @@ pub enum RedisReply {
     Error(String),
     /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
     WithMessages(Box<Self>, Vec<ScriptPublishedMessage>),
+    /// A script's reply, with the names of all keys that it has read. Only the node that asked for those sees it.
+    WithReads(Box<Self>, Vec<Bytes>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +122,7 @@ const BOOLEAN: u8 = 14;
 const BIG_NUMBER: u8 = 15;
 const VERBATIM: u8 = 16;
 const RAISED: u8 = 17;
+const WITH_READS: u8 = 18;
 
 /// The bytes before the text of a [`RedisReply::Verbatim`].
 pub const VERBATIM_PREFIX_BYTES: usize = 4;
@@ -199,6 +203,9 @@ impl RedisReply {
             Self::Failed(failure) => 5 + failure.text_len(),
             Self::Error(text) | Self::Number(text) | Self::BigNumber(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
+            Self::WithReads(reply, keys) => {
+                5 + reply.approx_bytes() + keys.iter().map(Encode::encoded_len).sum::<usize>()
+            }
             Self::WithMessages(reply, messages) => {
                 5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
             }
@@ -271,6 +278,10 @@ impl Encode for RedisReply {
             Self::Failed(failure) => put_text(out, FAILED, &failure.to_string()),
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),
+            Self::WithReads(reply, keys) => {
+                (WITH_READS, reply).put(out);
+                out.put_list32(keys.iter());
+            }
             Self::WithMessages(reply, messages) => {
                 (PUBLISHING, reply).put(out);
                 out.put_list32(messages.iter());
@@ -281,7 +292,11 @@ impl Encode for RedisReply {
 
 impl Decode for RedisReply {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        Self::decode_nested(input, DEPTH_MAX)
+        if input.remaining_bytes().first() != Some(&WITH_READS) {
+            return Self::decode_nested(input, DEPTH_MAX);
+        }
+        input.skip(1)?;
+        Ok(Self::WithReads(Box::new(Self::decode_nested(input, DEPTH_MAX)?), LIST32.get(input)?))
     }
 }
 

@@ -58,6 +58,7 @@ impl SingleTxnOrBatchMode {
 
 /// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (decision 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub struct BatchExecutionContext {
     /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
     /// the rules of that release at least. Before 0.3 it is not encoded, and neither is `is_transaction`.
@@ -76,6 +77,8 @@ pub struct BatchExecutionContext {
     pub script_rights: Option<UserRights>,
     /// Whether they may use keys of any slot. If one needs another shard, the batch has no effect here, and says so.
     pub may_cross_shards: bool,
+    /// Whether their replies come [with the keys that they read](super::call::RedisReply::WithReads). Since 0.4.
+    pub reports_reads: bool,
     /// How long they may run. The leader sets it for itself; it is never encoded.
     pub script_time: ScriptTimeLimit,
     /// Whether one has met a lock, so that the batch waits until no slot is locked. It is never encoded either.

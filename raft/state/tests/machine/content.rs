@@ -1,17 +1,17 @@
 //! The content stream: its bytes, its chunks, and what is refused.
 
 use bytes::Bytes;
-use steadfast_codec::DecodeError;
 use steadfast_codec::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs,
-    Value,
+    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId,
+    SlotMapEpoch, TtlMs, Value,
 };
+use steadfast_codec::{DecodeError, Encode};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
-use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, SentinelMaster, ShardRecord};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
@@ -370,11 +370,6 @@ fn large_states_load_from_chunks_of_any_size() {
 
 #[test]
 fn sentinel_master_changes_only_by_epoch_and_outlasts_a_snapshot() {
-    use steadfast_codec::Encode;
-    use steadfast_codec::types::{LogTime, NodeId, ReleaseVersion};
-    use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
-    use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
-
     let master = |epoch, node| SentinelMaster { epoch, node: NodeId(node) };
     assert_eq!(MetaCommand::SetSentinelMaster(master(1, 2)).to_bytes(), unhex("11 0000000000000001 00000002"));
     let changes = [master(1, 2), master(2, 3), master(2, 1), master(4, 1)].map(MetaCommand::SetSentinelMaster);

@@ -451,7 +451,7 @@ fn format_call_reply(output: &RedisReply) -> String {
         }
         RedisReply::Failed(text) => format!("failed: {text}"),
         RedisReply::Error(text) => format!("error: {text}"),
-        RedisReply::WithMessages(reply, _) => format_call_reply(reply),
+        RedisReply::WithMessages(reply, _) | RedisReply::WithReads(reply, _) => format_call_reply(reply),
     }
 }
 

@@ -7,7 +7,7 @@
 //!                calls u16, or 65,535 and u32 | call ...
 //!                since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | count u16 | since u64 ...
 //!                if bit 13 is set: | value bytes max u32
-//!                bit 12 says that its scripts may cross shards
+//!                bit 12 says that its scripts may cross shards; bit 11, since 0.4, that they report their reads
 //!                if bit 15 is set, never in the log: | rights
 //!   upload       8 | id u64 | slot u16 | step | 1, 6, or a batch without calls: the mode. Since 0.3
 //!   step         1 piece: offset u32 | total u32 | staged max u32 | bytes; 2 commit: has scripts u8; 3 discard
@@ -46,6 +46,9 @@ const HAS_RELEASE: usize = 1 << 14;
 const HAS_VALUE_LIMIT: usize = 1 << 13;
 /// Set there if its scripts may cross shards.
 const MAY_CROSS_SHARDS: usize = 1 << 12;
+/// Set there if they report their reads.
+const REPORTS_READS: usize = 1 << 11;
+const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < REPORTS_READS);
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -209,9 +212,12 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
     let has_release = if ReleaseVersion::V0_3 <= options.release { HAS_RELEASE } else { 0 };
     let has_value_limit = if options.value_bytes_max == 0 { 0 } else { HAS_VALUE_LIMIT };
     let may_cross_shards = if options.may_cross_shards { MAY_CROSS_SHARDS } else { 0 };
+    let reports_reads = if options.reports_reads { REPORTS_READS } else { 0 };
     let watches = || request.conditions.iter().filter_map(watched_revisions);
     BATCH.put(out);
-    out.put_len16(request.conditions.len() | has_rights | has_release | has_value_limit | may_cross_shards);
+    out.put_len16(
+        request.conditions.len() | has_rights | has_release | has_value_limit | may_cross_shards | reports_reads,
+    );
     for (condition, (revision, _)) in request.conditions.iter().zip(watches()) {
         (&condition.key, revision).put(out);
     }
@@ -232,7 +238,7 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
 
 fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     let count = usize::from(input.read::<u16>()?);
-    let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE | HAS_VALUE_LIMIT | MAY_CROSS_SHARDS))?;
+    let watched: Vec<_> = input.read_items(count % REPORTS_READS)?;
     let (output_bytes_max, visits_max, seed) = input.read()?;
     let mut options = BatchExecutionContext { output_bytes_max, visits_max, seed, ..Default::default() };
     let calls = LongListCodec.decode_len(input)?;
@@ -254,6 +260,7 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         }
     }
     options.may_cross_shards = count & MAY_CROSS_SHARDS != 0;
+    options.reports_reads = count & REPORTS_READS != 0;
     options.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
     let conditions = watched.into_iter().enumerate().map(|(index, (key, revision))| Condition {
         key,

@@ -10,6 +10,7 @@ use steadfast_codec::types::{
     TtlMs, Value,
 };
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::codec::*;
 use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
@@ -18,7 +19,9 @@ use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCo
 use steadfast_state::entry::reply::{
     AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult,
 };
-use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::request::{
+    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
+};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 
 use self::any::{any_entry, any_write_result};
@@ -573,4 +576,16 @@ proptest! {
             prop_assert_eq!(encode_entry(&entry), bytes);
         }
     }
+}
+
+#[test]
+fn reads_of_a_script_are_asked_for_and_reported_with_golden_bytes() {
+    let options = BatchExecutionContext { reports_reads: true, ..BatchExecutionContext::default() };
+    let request = LogCommand::Write(WriteRequest::batch(Vec::new(), [], options));
+    assert_eq!(request.to_bytes()[..3], unhex("07 0800"));
+    assert_eq!(LogCommand::from_bytes(request.to_bytes()), Ok(request));
+    let (reply, bytes) =
+        (RedisReply::WithReads(RedisReply::Done.into(), vec!["k".into()]), "12 01 00000001 00000001 6b");
+    assert_eq!((reply.to_bytes(), RedisReply::from_bytes(unhex(bytes))), (unhex(bytes), Ok(reply)));
+    assert!(RedisReply::from_bytes(unhex(&format!("12 {bytes} 00000000"))).is_err(), "it does not nest");
 }
