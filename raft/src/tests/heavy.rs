@@ -76,17 +76,25 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
 }
 
 #[test]
-fn partly_applied_flush_is_not_reported_as_not_applied() {
+fn flush_that_misses_a_shard_deletes_nothing() {
     with_hosts(5, |mut hosts, _fabric| async move {
         let asked = BootstrapRequest { shards: 10, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
         hosts[0].node.init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
         sleep(Duration::from_secs(3)).await;
+        for number in 0..30 {
+            hosts[0].put(number).await.unwrap();
+        }
         // Some shards lose their majority, and others keep it.
         for host in hosts.split_off(3) {
             host.crash().await;
         }
+        let stored =
+            || hosts[0].node.inner.replicas.all().into_iter().map(|it| it.read_applied_state().state.key_count());
+        sleep(Duration::from_secs(3)).await;
+        let before: u64 = stored().sum();
         let flushed = hosts[0].node.delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await;
-        assert!(matches!(flushed, Err(DeletePrefixError::Interrupted(_))), "{flushed:?}");
+        assert!(matches!(flushed, Err(DeletePrefixError::NotApplied(_))), "{flushed:?}");
+        assert!(0 < before && stored().sum::<u64>() == before);
     });
 }
 

@@ -55,6 +55,8 @@ pub(crate) enum RequestForm {
     /// Its only command, by itself.
     Command,
     Transaction,
+    /// A round of a pipeline, which reads each key by a command of its own.
+    Pipeline,
     /// A script that declares one key, or none.
     Script {
         declares: bool,
@@ -105,8 +107,8 @@ impl LedgerRequest {
     fn random(random: &mut Xoshiro256PlusPlus, role: ClerkRole) -> Self {
         let (from, amount) = (random.random_range(0..ACCOUNTS), random.random_range(1..100));
         let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
-        let form =
-            if random.random() { RequestForm::Transaction } else { RequestForm::Script { declares: random.random() } };
+        let batch = if amount % 2 == 0 { RequestForm::Transaction } else { RequestForm::Pipeline };
+        let form = if random.random() { batch } else { RequestForm::Script { declares: random.random() } };
         let choices = match role {
             ClerkRole::Any => 0..10,
             ClerkRole::Transfers => 0..4,
@@ -215,6 +217,14 @@ impl SimLedger {
             let args = words[1..].iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
             node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
         };
+        if let LedgerRequest::ReadAll(RequestForm::Pipeline) = request {
+            let mut gets = self.keys.iter().map(|key| parse(vec!["GET", key])).collect();
+            let values = node.run_calls(&mut gets, ReadConsistency::Linearizable, deadline).await?.body;
+            // Only a round that answers them all has read them at one instant.
+            if values.len() == self.keys.len() {
+                return Ok(RedisReply::List(values));
+            }
+        }
         let mut calls = if let RequestForm::Script { declares } = form {
             let keys = if declares { vec!["1", &tally[0]] } else { vec!["0"] };
             vec![parse(["EVAL", SCRIPT].into_iter().chain(keys).chain(lines.iter().map(String::as_str)).collect())]
