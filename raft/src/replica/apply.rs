@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::content::{AppliedReplicaState, CommittedEntry};
 use super::machine::{ApplyProgress, StateMachineAdapter};
 use super::types::OpenraftTypeConfig;
+use super::write::headroom::retained_by_part;
 use crate::mutant::Mutant;
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
@@ -84,6 +85,7 @@ impl StateMachineAdapter {
                 break;
             }
             *steps += entry_steps;
+            let part_bytes = entry.map_or(0, |entry| retained_by_part(&content.state, entry));
             let ApplyOutcome { replies, changes } = content.apply_committed_entry(&committed);
             self.replica.hashes.keep_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
@@ -91,7 +93,8 @@ impl StateMachineAdapter {
             if let Some(responder) = responder {
                 responses.push((responder, replies));
             } else if content.state.has_views()
-                && let Some(pause) = committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it))
+                && let Some(pause) =
+                    committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it, part_bytes))
             {
                 interruption = Some(Interruption::Pause(pause));
                 break;

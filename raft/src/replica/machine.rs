@@ -35,7 +35,7 @@ use super::time::ShardClock;
 use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
-use super::write::headroom::MemoryHeadroom;
+use super::write::headroom::{MemoryHeadroom, retained_by_part};
 use crate::snapshot::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 
@@ -132,8 +132,8 @@ impl SharedReplicaState {
 
     /// Returns how long to wait after proposing an entry, if views of the state use up the memory.
     pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
-        let has_views = self.headroom.is_limited() && self.read_content().state.has_views();
-        has_views.then(|| self.headroom.pause_after(entry))?
+        let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| it.state.has_views())?;
+        self.headroom.pause_after(entry, retained_by_part(&content.state, entry))
     }
 
     /// Frees the state that a snapshot of `snapshot_bytes` is about to replace, unless both fit. The replica then owns no

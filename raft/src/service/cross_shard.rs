@@ -12,7 +12,7 @@
 //! here serves it. Of several calls, those before the first whose shard has changed are answered. A single call that
 //! keeps meeting writes goes to the coordinator after all.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::limit::REPLIES_TOO_LARGE;
@@ -33,11 +34,14 @@ use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, ShardResponse};
 use crate::node::context::RoutingTable;
 use crate::routing::read::ReadRequest;
+use crate::sys::runtime;
 
 /// How often a read is tried with the leaders' values, after once with those at hand.
 pub(super) const READ_ATTEMPTS_MAX: usize = 2;
 /// How long a read waits for the values at hand: a replica that lags may have locks that are long gone.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_millis(20);
+/// How long eviction may take to learn of reads.
+const USE_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Each so many bytes of a request give it its timeout once more.
 const BYTES_PER_TIMEOUT: usize = 4 << 20;
 /// Most scripts of which a node remembers that they have crossed shards.
@@ -161,7 +165,39 @@ impl Node {
         let _permit = self.admit_large_request(request, bytes, deadline).await?;
         let more = u32::try_from(bytes / BYTES_PER_TIMEOUT).expect("a request is bounded");
         let extra = deadline.saturating_duration_since(Instant::now()) * more;
-        self.inner.router.write_across_shards(request, deadline + extra.min(limits::TIMEOUT_MAX)).await
+        let response =
+            self.inner.router.write_across_shards(request, deadline + extra.min(limits::TIMEOUT_MAX)).await?;
+        self.count_reads_of_commit(request, &response.body);
+        Ok(response)
+    }
+
+    /// Counts the reads among a batch's calls as its shards would have. They ran on copies, so eviction learns of the
+    /// hits by a read of their versions, which nobody waits for.
+    fn count_reads_of_commit(&self, batch: &WriteRequest, result: &WriteResult) {
+        let owner_of = owners(self.inner.ctx.routing_table());
+        let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+        for (call, reply) in batch.calls().zip(result.call_replies()).filter(|(call, _)| !call.is_write()) {
+            let Some(shard) = call.only_shard(&owner_of) else { continue };
+            let (calls, outcomes) = by_shard.entry(shard).or_default();
+            calls.push(call.clone());
+            outcomes.push(if *reply == RedisReply::Nil { RedisReply::Nil } else { RedisReply::Done });
+        }
+        for (shard, (calls, outcomes)) in by_shard {
+            self.inner.replicas.get(shard).inspect(|replica| replica.count_hits_and_misses(&calls, &outcomes));
+            let hits = calls.iter().zip(&outcomes).filter(|(_, outcome)| **outcome != RedisReply::Nil);
+            let versions: Vec<_> =
+                hits.map(|(call, _)| RedisCall::of(&KEYVERSION, call.db, call.key_args().cloned().collect())).collect();
+            let may_evict =
+                self.eviction_policy() != EvictionPolicy::NoEviction || !self.namespaces().list().is_empty();
+            if may_evict && !versions.is_empty() {
+                let node = self.clone();
+                self.inner.ctx.tasks.add(runtime::spawn(async move {
+                    let read =
+                        node.read_shard(versions, ReadConsistency::Lease, Instant::now() + USE_REPORT_TIMEOUT).await;
+                    drop(read.inspect_err(|error| tracing::debug!(%error, "eviction has missed some reads")));
+                }));
+            }
+        }
     }
 
     /// Runs the first read-only calls at one instant, at least one. `None`: the coordinator must run the first.

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const COUNT_BY_SCRIPT: &str =
     "redis.call('INCR', ARGV[1]) redis.call('INCR', ARGV[2]) return redis.call('INCR', KEYS[1])";
 
-fn parse(host: &SimHost, words: &[&str]) -> RedisCall {
+pub(super) fn parse(host: &SimHost, words: &[&str]) -> RedisCall {
     let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
     host.node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
 }

@@ -8,10 +8,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Database, Key, NodeId, ShardId, TtlMs, Value};
 use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::{Instant, sleep};
 
+use super::cross_shard::parse;
 use super::{
     PATIENCE, SimHost, SimHostOptions, bootstrap_request, get_value, host_address, start_fresh_host,
     start_host_with_options, with_hosts, with_seeded_hosts,
@@ -55,6 +57,31 @@ pub(super) async fn assert_replicas_equal(hosts: &[SimHost]) {
         }
         assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
     }
+}
+
+#[test]
+fn eviction_keeps_the_keys_that_pipelines_across_shards_read() {
+    with_hosts(0, |mut hosts, fabric| async move {
+        for host in 0..3 {
+            hosts.push(start_fresh_host(&fabric, host, memory_limited_options(1)).await);
+        }
+        bootstrap_with_policy(&hosts, EvictionPolicy::AllKeysLfu).await;
+        let (host, value) = (&hosts[0], "v".repeat(VALUE_BYTES));
+        let hot = ["a", "b", "c", "d"];
+        for name in hot {
+            put(host, name, value.clone().into(), None).await.expect("there is room");
+        }
+        for round in 0..100 {
+            let fresh = ["a", "b"].map(|tag| format!("{{{tag}}}{round}"));
+            // Written twice, they count as used more than a key whose reads are missed.
+            let sets = fresh.iter().chain(&fresh).map(|key| parse(host, &["SET", key, &value]));
+            let mut calls = hot.iter().map(|key| parse(host, &["GET", key])).chain(sets).collect();
+            let ran = host.node.run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;
+            assert!(!ran.expect("there is room").body.contains(&RedisReply::Nil), "round {round}");
+            sleep(Duration::from_millis(120)).await;
+        }
+        assert!(0 < host.node.removed_key_counts().evicted);
+    });
 }
 
 #[test]

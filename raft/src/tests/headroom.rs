@@ -136,6 +136,23 @@ fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
 }
 
 #[test]
+fn commits_across_shards_are_slowed_as_other_writes() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let _view = replica(&hosts[leader]).read_applied_state().state.clone();
+        RESIDENT_BYTES.set(NEARLY_FULL_BYTES);
+        let (router, began) = (&hosts[leader].node.inner.router, Instant::now());
+        for number in 0..10 {
+            let put = put_command("key", number);
+            router.write_across_shards(&put, began + PATIENCE).await.expect("it is slowed, not refused");
+        }
+        assert!(Duration::from_millis(500) < began.elapsed(), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn follower_frees_its_state_only_for_a_snapshot_that_would_not_fit_and_serves_no_read_from_it() {
     for (resident_bytes, keys_left) in [(0, 10), (LIMIT_BYTES, 0)] {
         with_hosts(0, |_, fabric| async move {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use steadfast_codec::Encode;
 use steadfast_state::entry::TimestampedLogCommands;
+use steadfast_state::machine::ShardStateMachine;
 
 use crate::sys::memory::ProcessMemory;
 
@@ -35,17 +36,26 @@ impl MemoryHeadroom {
         self.0.is_none_or(|memory| bytes <= usable_bytes(memory))
     }
 
-    /// Returns how long a shard with views must pause after an entry.
-    pub(crate) fn pause_after(self, entry: &TimestampedLogCommands) -> Option<Duration> {
+    /// Returns how long a shard with views must pause after an entry. `part_bytes` is from [`retained_by_part`].
+    pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, part_bytes: usize) -> Option<Duration> {
         let memory = self.0?;
         let usable_bytes =
             Some(usable_bytes(memory)).filter(|usable| *usable < memory.limit_bytes / SLOW_BELOW_DIVISOR)?;
         let commands: usize = entry.commands.iter().filter_map(|it| Some(it.as_write_request()?.commands.len())).sum();
-        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND;
+        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + part_bytes;
         let pause = FILL_TIME.as_nanos() * retained_bytes as u128 / u128::from(usable_bytes.max(1));
         // A timer cannot wait less.
         (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))
     }
+}
+
+/// Returns what views retain of the prepared part that an entry is about to apply to this state, if it does.
+pub(crate) fn retained_by_part(state: &ShardStateMachine, entry: &TimestampedLogCommands) -> usize {
+    state.part_applied_by(entry).map_or(0, |part| {
+        // Each of its commands has at least a step and a byte.
+        let commands = u32::try_from(part.steps).unwrap_or(u32::MAX).min(part.write_bytes);
+        part.write_bytes as usize + commands as usize * COPIED_BYTES_PER_COMMAND
+    })
 }
 
 fn usable_bytes(memory: ProcessMemory) -> u64 {

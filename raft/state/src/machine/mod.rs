@@ -128,7 +128,10 @@ impl ShardStateMachine {
         let mut changes = AppliedKeyChanges::with_capacity(requests.map(|it| it.commands.len()).sum());
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         self.uploads.remove_expired(self.now());
-        let (before, was_locked) = (self.revision(), self.prepared_part().is_some());
+        // Eviction spares what this entry writes, which since 0.4 includes a part with its reserved revisions.
+        let part = self.part_applied_by(entry).filter(|part| ReleaseVersion::V0_4 <= part.release);
+        let before = part.map_or(self.revision(), |part| part.revision_before);
+        let was_locked = self.prepared_part().is_some();
         let commands = entry.commands.iter();
         let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
         // A hot slot may be locked at the start of nearly every entry.

@@ -16,10 +16,10 @@ use steadfast_codec::{ByteSource, layout};
 
 use super::ShardStateMachine;
 use crate::commands::cross_shard::stage::StagedWrite;
-use crate::entry::LogCommand;
 use crate::entry::meta::MetaCommand;
 use crate::entry::request::{UploadStep, WriteRequest};
 use crate::entry::two_phase::{CommitId, PartHeader, TwoPhaseStep};
+use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::AppliedKeyChanges;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,6 +60,12 @@ impl TwoPhaseState {
 impl ShardStateMachine {
     pub fn prepared_part(&self) -> Option<&PartHeader> {
         self.keyspace.prepared_part().map(Arc::as_ref)
+    }
+
+    /// Returns the prepared part, if this entry applies it.
+    pub fn part_applied_by(&self, entry: &TimestampedLogCommands) -> Option<&PartHeader> {
+        let finish = |part: &PartHeader| LogCommand::TwoPhase(TwoPhaseStep::Finish { id: part.id, is_committed: true });
+        self.prepared_part().filter(|part| entry.commands.contains(&finish(part)))
     }
 
     /// Returns whether `shard` must apply the part that it has prepared. This is a state of shard 0, whose last entry

@@ -402,6 +402,19 @@ fn locked_keys_neither_expire_nor_are_evicted() {
 }
 
 #[test]
+fn the_entry_that_applies_a_part_does_not_evict_it() {
+    let mut cluster = Cluster::new();
+    cluster.commit("SET e 1");
+    cluster.prepare_all(&[commands("SET a 1")]);
+    let (policy, (reads, namespace_reads)) = (EvictionPolicy::AllKeysLru, Default::default());
+    let eviction = Some(EvictionLimitsAndReads { policy, bytes_max: 0, keys_max: 9, reads, namespace_reads });
+    let finish = LogCommand::TwoPhase(TwoPhaseStep::Finish { id: cluster.id(), is_committed: true });
+    let state = cluster.shards.get_mut(&SHARDS[2]).expect("it is one of them");
+    state.apply(&TimestampedLogCommands { eviction, ..entry(cluster.now, finish) });
+    assert_eq!(["a", "e"].map(|name| state.get(&key(name)).unwrap().is_some()), [true, false]);
+}
+
+#[test]
 fn a_part_is_refused_after_another_write_and_a_second_time() {
     let mut cluster = Cluster::new();
     let (_, mut parts) = cluster.run(&[commands("INCR a")]);
