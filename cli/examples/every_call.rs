@@ -77,6 +77,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let listing = Listing { prefix: b"every/".to_vec(), ..Listing::default() };
     let page = client.list(&listing, None).await?;
     println!("{} keys, and more: {}", page.items.len(), page.cursor.is_some());
+    println!("{} of them after every/m", client.list_after(&listing, b"every/m").await?.items.len());
 
     let mut watch = client.watch(b"every/", None).await?;
     client.put(b"every/watched", "1".into(), None, &Condition::Always).await?;
@@ -122,6 +123,8 @@ pub(crate) async fn sessions(client: &Client) -> Result<(), Error> {
     let _held = session.lock("every/job", &LockOptions::default()).await?;
     println!("{:?}", client.inspect_lock("every/job").await?);
     client.release_lock("every/job", session.id()).await?;
+    let again = session.lock("every/job", &LockOptions::default()).await?.expect("it waits without limit");
+    client.release_grant(again.fence(), session.id()).await?;
     session.close().await?;
 
     // This one lives only as long as the program keeps it alive itself.

@@ -115,8 +115,8 @@ impl Authenticator {
                 {
                     return Err(missing("user", name));
                 }
-                let new =
-                    UserRecord { is_enabled: starts_enabled, salt: secret::random_bytes(), ..UserRecord::default() };
+                let (id, salt) = (Some(u64::from_be_bytes(secret::random_bytes())), secret::random_bytes());
+                let new = UserRecord { id, is_enabled: starts_enabled, salt, ..UserRecord::default() };
                 let user = users.users.entry(validate_name(name)?).or_insert(new);
                 for edit in edits {
                     self.apply_to_user(edit, user).await?;
@@ -156,7 +156,7 @@ impl Authenticator {
                 }
             }
             AclUserEdit::ClearPasswords => user.passwords.clear(),
-            AclUserEdit::Reset => *user = UserRecord { salt: user.salt, ..UserRecord::default() },
+            AclUserEdit::Reset => *user = UserRecord { id: user.id, salt: user.salt, ..UserRecord::default() },
             AclUserEdit::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
         }
         Ok(())

@@ -53,7 +53,7 @@ pub(crate) fn set_user_change(name: &str, edit: AclUserEdit) -> AclChange<'_> {
     AclChange::SetUser { name, starts_enabled: true, edits: vec![edit] }
 }
 
-fn add_token_change<'a>(user: &'a str, secret: &str, overlap_ms: Option<u64>) -> AclChange<'a> {
+pub(crate) fn add_token_change<'a>(user: &'a str, secret: &str, overlap_ms: Option<u64>) -> AclChange<'a> {
     let hash = secret::hash_token(secret.as_bytes());
     let token = UserToken { name: "main".to_owned(), hash, expires_at_ms: None };
     AclChange::AddToken { user, token, overlap_ms }

@@ -174,8 +174,9 @@ fn restored_keys<'a>(
     ephemeral.extend(owned.map(|it| (it.revision, it.key.db(), Bytes::copy_from_slice(it.key.as_bytes()))));
     let keys = Database::all().flat_map(|db| state.scan(db, b"", b"")).filter_map(|(_, stored)| stored);
     keys.filter(move |stored| {
-        ephemeral.is_empty()
-            || !ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key())))
+        stored.owner().is_none()
+            && (ephemeral.is_empty()
+                || !ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key()))))
     })
 }
 

@@ -53,9 +53,15 @@ impl HttpTestConnection {
     }
 
     pub(super) async fn send_request(&self, user: Option<&str>, line: &str, body: &str) -> Response {
-        let (method, target) = line.split_once(' ').unwrap();
+        // A third word is an idempotency key.
+        let (method, rest) = line.split_once(' ').unwrap();
+        let (target, key) = rest.split_once(' ').unzip();
+        let target = target.unwrap_or(rest);
         let media = if target == "/v1/import" { "application/x-ndjson" } else { "application/json" };
         let mut request = Request::builder().method(method).uri(target).header("content-type", media);
+        if let Some(key) = key {
+            request = request.header("idempotency-key", key);
+        }
         if let Some(user) = user {
             request = request.header(AUTHORIZATION, format!("Bearer {user}"));
         }

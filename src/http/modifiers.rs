@@ -41,7 +41,10 @@ fn parse_fence(headers: &HeaderMap) -> Result<Option<Fence>, Box<Problem>> {
     Ok(Some(Fence { lock: LockName::try_from(lock.as_bytes()).map_err(|error| refuse(error.to_string()))?, token }))
 }
 
-fn parse_idempotency_key(headers: &HeaderMap, sequence: Option<u64>) -> Result<Option<IdempotencyKey>, Box<Problem>> {
+pub(super) fn parse_idempotency_key(
+    headers: &HeaderMap,
+    sequence: Option<u64>,
+) -> Result<Option<IdempotencyKey>, Box<Problem>> {
     let refuse = |detail: String| ErrorCode::BadIdempotencyKey.with_detail(detail);
     let Some(value) = only_value(headers, &IDEMPOTENCY_KEY).map_err(refuse)? else {
         return sequence.map_or(Ok(None), |_| Err(refuse("sequence needs an Idempotency-Key".to_owned())));

@@ -404,6 +404,7 @@ fn session_parameters() -> Value {
         "keep_place": parameter("keep_place", "query", "Whether to stay in the queue after the wait.", &flag),
         "shared": parameter("shared", "query", "Whether to share the lock. Excludes `permits`.", &flag),
         "permits": parameter("permits", "query", "How many sessions may hold it at once.", &permits),
+        "grant": parameter("fence", "query", "Release only the grant that has this token.", &id),
         "after_fence": parameter("after", "query", "Wait while the first holder has this token; 0 is none.", &id),
         "owner": optional_session,
         "sequence": parameter("sequence", "query", "A higher one lets the `Idempotency-Key` be used again.", &id),

@@ -26,6 +26,7 @@ pub(super) enum QueryParam {
     Cursor,
     Db,
     DryRun,
+    Fence,
     FirstLine,
     IfAbsent,
     KeepPlace,
@@ -72,6 +73,7 @@ impl QueryParam {
             Self::Cursor => "cursor",
             Self::Db => "db",
             Self::DryRun => "dry_run",
+            Self::Fence => "fence",
             Self::FirstLine => "first_line",
             Self::IfAbsent => "if_absent",
             Self::KeepPlace => "keep_place",
@@ -162,7 +164,8 @@ impl<'a> QueryParams<'a> {
                 })?
             }
         };
-        if limits::KEY_BYTES_MAX < bytes.len() {
+        // A listing goes on after a key by starting at that key and a zero.
+        if limits::KEY_BYTES_MAX + usize::from(text == QueryParam::Start && bytes.ends_with(b"\0")) < bytes.len() {
             let detail = format!("it has {} bytes; keys have at most {}", bytes.len(), limits::KEY_BYTES_MAX);
             return Err(ErrorCode::BadParameter.with_hint(detail, "prefix=cart/"));
         }

@@ -103,7 +103,7 @@ impl HttpRoute {
     const fn with_session_defaults(self, need: RequiredAccess, parameters: &'static [&'static str]) -> Self {
         self.with_metric_label_and_access("sessions", need)
             .parameters(parameters)
-            .error_statuses(&[400, 403, 404, 408, 409, 413, 415, 503, 504, 507])
+            .error_statuses(&[400, 403, 404, 408, 409, 413, 415, 422, 503, 504, 507])
     }
 
     const fn with_per_node_docs(self, parameters: &'static [&'static str]) -> Self {
@@ -314,13 +314,26 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Acquires a lock, with the body as its value. Idempotent.")
         .with_session_defaults(
             RequiredAccess::Write,
-            &["lock", "session", "lock_wait", "keep_place", "shared", "permits", "timeout"],
+            &[
+                "lock",
+                "session",
+                "lock_wait",
+                "keep_place",
+                "shared",
+                "permits",
+                "idempotency_key",
+                "sequence",
+                "timeout",
+            ],
         )
         .body(BodyKind::Text)
         .responses(LOCK_RESPONSES),
     declare_route("DELETE", "/v1/locks/{key}", "releaseLock", call!(sessions::release))
         .summary("Releases a lock, or leaves its queue.")
-        .with_session_defaults(RequiredAccess::Write, &["lock", "session", "timeout"])
+        .with_session_defaults(
+            RequiredAccess::Write,
+            &["lock", "session", "grant", "idempotency_key", "sequence", "timeout"],
+        )
         .responses(&[(204, "It is released.", BodyKind::None)]),
     declare_route("GET", "/v1/locks/{key}", "lock", call!(sessions::show))
         .summary("Shows a lock's holders and queue, or waits for a new holder.")

@@ -13,12 +13,15 @@ use steadfast_cli::api::session::{
 };
 use steadfast_codec::limits;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
-use steadfast_raft::service::blocking::LockWait;
+use steadfast_raft::service::Node;
+use steadfast_raft::service::blocking::{LockRelease, LockWait};
+use steadfast_raft::service::modifiers::WriteModifiers;
 use steadfast_raft::service::sessions::SessionTtl;
 use steadfast_state::entry::session::{ClaimState, LockClaim, LockInfo, LockName, LockRequest, SessionId, SessionInfo};
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
+use super::modifiers::parse_idempotency_key;
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams, bad_escape_error, conflicting_params_error};
 use super::response::{HttpHandlerResult, is_mutating, json_response};
@@ -71,15 +74,16 @@ pub(super) async fn acquire(
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    use QueryParam::{KeepPlace, Permits, Session, Shared, Wait};
-    let (query, timeout) = parse_query(&request, &[KeepPlace, Permits, Session, Shared, Wait])?;
+    use QueryParam::{KeepPlace, Permits, Sequence, Session, Shared, Wait};
+    let (query, timeout) = parse_query(&request, &[KeepPlace, Permits, Sequence, Session, Shared, Wait])?;
+    let node = with_idempotency_key(app, &request, &query)?;
     let (lock, session, permits) = (parse_lock_name(request.uri())?, parse_session(&query)?, parse_permits(&query)?);
     let (wait, keeps_place) = (parse_wait(&query, timeout)?, query.parse_bool_param(KeepPlace)?);
     body::check_length_and_encoding(request.headers(), limits::TEXT_BYTES_MAX)?;
     let value = body::read_body(request.into_body(), limits::TEXT_BYTES_MAX, Instant::now() + timeout).await?;
     let value = String::from_utf8(value.into()).or(Err(ErrorCode::BadLock.with_detail("the value is not UTF-8")))?;
     let (request, mut draining) = (LockRequest { lock, session, permits, value }, caller.draining.clone());
-    let state = app.node.acquire_lock(request, (wait, keeps_place), draining.wait_for_drain_or_client_eof()).await;
+    let state = node.acquire_lock(request, wait, keeps_place, draining.wait_for_end()).await;
     match state.map_err(write_problem(app))? {
         ClaimState::Granted { token } => Ok(json_response(StatusCode::OK, &LockGrant { fence: token })),
         ClaimState::Waiting { .. } => Ok(empty_response(StatusCode::ACCEPTED)),
@@ -89,10 +93,18 @@ pub(super) async fn acquire(
     }
 }
 
-pub(super) async fn release(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
-    let (query, timeout) = parse_query(&request, &[QueryParam::Session])?;
+pub(super) async fn release(
+    app: &HttpSharedState,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (query, timeout) = parse_query(&request, &[QueryParam::Fence, QueryParam::Sequence, QueryParam::Session])?;
+    let (node, token) = (with_idempotency_key(app, &request, &query)?, query.number(QueryParam::Fence)?);
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
-    app.node.release_lock(lock, session, Instant::now() + timeout).await.map_err(write_problem(app))?;
+    let (deadline, mut draining) = (Instant::now() + timeout, caller.draining.clone());
+    node.release_lock(LockRelease { lock, session, token }, deadline, draining.wait_for_end())
+        .await
+        .map_err(write_problem(app))?;
     Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
@@ -100,7 +112,7 @@ pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, 
     let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::Wait])?;
     let (lock, known) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
     let (wait, mut draining) = (parse_wait(&query, timeout)?, caller.draining.clone());
-    let info = app.node.wait_for_new_holder((lock, known), wait, draining.wait_for_drain_or_client_eof()).await;
+    let info = app.node.wait_for_new_holder(lock, known, wait, draining.wait_for_end()).await;
     let LockInfo { holder_count, waiter_count, holders, waiters } = info.map_err(read_problem(app))?;
     let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(claim_view).collect());
     Ok(json_response(StatusCode::OK, &LockView { holders, waiters, holder_count, waiter_count }))
@@ -114,6 +126,17 @@ fn parse_query<'a>(request: &'a Request, known: &[QueryParam]) -> Result<(QueryP
     let query = QueryParams::parse(request.uri(), &[known, &[QueryParam::Timeout]].concat())?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     Ok((query, timeout))
+}
+
+fn with_idempotency_key(
+    app: &HttpSharedState,
+    request: &Request,
+    query: &QueryParams<'_>,
+) -> Result<Node, Box<Problem>> {
+    Ok(match parse_idempotency_key(request.headers(), query.number(QueryParam::Sequence)?)? {
+        None => app.node.clone(),
+        idempotency_key => app.node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() }),
+    })
 }
 
 fn parse_session_request(request: &Request) -> Result<(SessionId, Instant), Box<Problem>> {
@@ -169,4 +192,86 @@ fn session_view(SessionInfo { id, ttl, user, expires_in_ms, locks, keys }: Sessi
 
 pub(super) fn claim_view(LockClaim { token, is_granted, session, permits, value }: LockClaim) -> ClaimView {
     ClaimView { session: session.0, fence: is_granted.then_some(token), permits, value }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::access::edit::{AclChange, AclUserEdit};
+    use crate::access::tests::{add_token_change, change_acl, set_user_change};
+    use crate::http::fixture::{HttpTestConnection, run_test_on_in_memory_http};
+
+    impl HttpTestConnection {
+        async fn json(&self, user: &str, line: &str) -> Value {
+            serde_json::from_str(&self.request_text(user, line, "").await).unwrap()
+        }
+
+        async fn status(&self, user: &str, line: &str) -> u16 {
+            self.send_request(Some(user), line, "").await.status().as_u16()
+        }
+    }
+
+    #[test]
+    fn late_release_or_acquire_that_is_named_touches_no_other_grant() {
+        run_test_on_in_memory_http(2, async |http| {
+            let lock = format!("/v1/locks/app:job?session={}", http.json("writer", "POST /v1/sessions").await["id"]);
+            let first = &http.json("writer", &format!("POST {lock} acquire-1")).await["fence"];
+            for (line, status) in [
+                (format!("DELETE {lock} release-1"), 204),
+                (format!("POST {lock}&wait=1s acquire-1"), 409),
+                (format!("POST {lock}&sequence=2 ordered"), 200),
+                (format!("DELETE {lock} release-1"), 204),
+                (format!("DELETE {lock}&fence={first}"), 409),
+                (format!("DELETE {lock}&sequence=1 ordered"), 422),
+                (format!("DELETE {lock}&sequence=3 ordered"), 204),
+                (format!("POST {lock}&sequence=2 ordered"), 422),
+            ] {
+                assert_eq!(http.status("writer", &line).await, status, "{line}");
+            }
+        });
+    }
+
+    #[test]
+    fn inspecting_a_session_says_that_it_has_ended_or_is_anothers() {
+        run_test_on_in_memory_http(1, async |http| {
+            let session = format!("/v1/sessions/{}", http.json("writer", "POST /v1/sessions").await["id"]);
+            assert_eq!(http.status("other", &format!("GET {session}")).await, 403);
+            assert_eq!(http.status("writer", &format!("DELETE {session}")).await, 204);
+            assert_eq!(http.status("writer", &format!("GET {session}")).await, 404);
+        });
+    }
+
+    #[test]
+    fn deleted_user_loses_its_sessions_and_a_new_one_of_its_name_inherits_nothing() {
+        run_test_on_in_memory_http(2, async |http| {
+            let session = &http.json("writer", "POST /v1/sessions?ttl=1h").await["id"];
+            let next = &http.json("admin", "POST /v1/sessions?ttl=1h").await["id"];
+            assert_eq!(http.status("writer", &format!("POST /v1/locks/app:job?session={session}")).await, 200);
+            assert_eq!(
+                http.status("admin", &format!("POST /v1/locks/app:job?session={next}&keep_place=true")).await,
+                202
+            );
+            assert_eq!(http.status("writer", &format!("PUT /v1/kv/app:host?session={session}")).await, 201);
+            let (gate, node, keep_alive) =
+                (&http.app.authenticator, &http.app.node, format!("POST /v1/sessions/{session}/keep-alive"));
+            for (change, count) in
+                [(set_user_change("writer", AclUserEdit::Reset), "1"), (AclChange::DeleteUser("writer"), "2")]
+            {
+                assert_eq!(http.json("writer", "POST /v1/incr/app:count once").await["value"], "1");
+                assert_eq!(http.json("writer", &keep_alive).await["user"], "writer");
+                let [role, enable] = [AclUserEdit::Roles(["writer".to_owned()].into()), AclUserEdit::Enable(true)];
+                let again = [role, enable].map(|edit| set_user_change("writer", edit));
+                for change in [change].into_iter().chain(again).chain([add_token_change("writer", "writer", None)]) {
+                    change_acl(gate, node, &change).await.unwrap();
+                }
+                assert_eq!(http.json("writer", "POST /v1/incr/app:count once").await["value"], count);
+            }
+            assert!([403, 404].contains(&http.status("writer", &keep_alive).await));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(http.json("admin", "GET /v1/locks/app:job").await["holders"][0]["session"], *next);
+            assert_eq!(http.status("admin", "GET /v1/kv/app:host").await, 404);
+        });
+    }
 }

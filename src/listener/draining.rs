@@ -9,6 +9,7 @@
 
 use std::future::pending;
 
+use steadfast_raft::service::blocking::WaitEnd;
 use tokio::sync::watch;
 
 use super::socket::SharedSocketReadHalf;
@@ -48,6 +49,11 @@ impl DrainSignal {
     }
 
     pub(crate) async fn wait_for_drain_or_client_eof(&mut self) {
+        self.wait_for_end().await;
+    }
+
+    /// Does the same, and says which it was.
+    pub(crate) async fn wait_for_end(&mut self) -> WaitEnd {
         let client_ended = async {
             match &self.reader {
                 Some(reader) => reader.wait_for_eof().await,
@@ -55,8 +61,9 @@ impl DrainSignal {
             }
         };
         tokio::select! {
-            () = ShutdownPhase::Draining.wait_until_reached(&mut self.phase) => {}
-            () = client_ended => {}
+            biased;
+            () = client_ended => WaitEnd::ClientLeft,
+            () = ShutdownPhase::Draining.wait_until_reached(&mut self.phase) => WaitEnd::NodeStops,
         }
     }
 }

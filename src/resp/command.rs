@@ -18,6 +18,7 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
+use super::attended::AttendedHandler;
 use super::reply::{is_definitely_not_applied, too_many_args_error};
 use super::session::RedisSession;
 use super::subscriptions::SubscriptionCommand;
@@ -92,6 +93,8 @@ pub(super) enum ConnectionCommandHandler {
     Async(fn(ConnectionCommandContext<'_>) -> BoxFuture<'_, RespHandlerResult>),
     /// It replies once for each name, so it writes to the socket itself.
     Subscription(SubscriptionCommand),
+    /// It must learn when its client leaves, so it runs [beside a read](super::attended) of the socket.
+    Attended(AttendedHandler),
 }
 
 /// What a handler is called with.
@@ -211,6 +214,7 @@ impl ConnectionCommandSpec {
             // If it concerns keys, it needs access to all of them.
             ConnectionCommandHandler::Immediate(_)
             | ConnectionCommandHandler::Async(_)
+            | ConnectionCommandHandler::Attended(_)
             | ConnectionCommandHandler::Subscription(_) => rights.check_access(&permission, [&b""[..]]),
         }
     }
@@ -312,7 +316,9 @@ impl ConnectionCommandTable {
         match handler {
             ConnectionCommandHandler::Immediate(handler) => handler(invocation),
             ConnectionCommandHandler::Async(handler) => handler(invocation).await,
-            ConnectionCommandHandler::Subscription(_) => unreachable!("it is neither deferred nor run here"),
+            ConnectionCommandHandler::Subscription(_) | ConnectionCommandHandler::Attended(_) => {
+                unreachable!("it is neither deferred nor run here")
+            }
         }
     }
 

@@ -20,6 +20,7 @@ use steadfast_state::permissions::RequiredAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
+use super::attended::run_attended;
 use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
@@ -231,7 +232,7 @@ impl RedisSession {
         first: Vec<Bytes>,
         requests: &mut Peekable<impl Iterator<Item = RespRequest>>,
         pipeline: &mut CommandPipeline,
-        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         if pipeline.is_in_doubt() && self.refuse_behind_unknown_write(&first, wire) {
             return Ok(());
@@ -279,7 +280,7 @@ impl RedisSession {
     async fn execute_connection_command(
         &mut self,
         args: &[Bytes],
-        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<RedisReply, RedisClientDisconnected> {
         let command = COMMANDS.find_by_name(&args[0]);
         wire.send_if_large(0).await?;
@@ -307,7 +308,11 @@ impl RedisSession {
         } else {
             let executes = command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::RunsTransaction));
             let changes = runs_now.is_some_and(|it| has_effects(it, args));
-            let reply = {
+            let reply = if let Some(command) = runs_now.filter(|_| !self.is_subscribe_only())
+                && let ConnectionCommandHandler::Attended(handler) = command.handler
+            {
+                Box::pin(run_attended(command.name, handler, &args[1..], self, wire)).await?
+            } else {
                 let receiver = self.tracking.receiver(self.protocol);
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
                 push_while(receiver, reply, &mut wire.replies, &mut wire.stream).await

@@ -57,6 +57,7 @@ pub(crate) use self::wire::{BufferedRedisConnection, RequestParser};
 use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
 use crate::tls::MaybeTlsStream;
 
+mod attended;
 mod backlog;
 mod batch;
 mod capacity;

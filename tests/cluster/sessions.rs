@@ -133,10 +133,14 @@ fn registered_key_lasts_as_long_as_its_command_and_watchers_see_why_it_ends() {
     assert!(notices.next().is_some_and(|line| line.is_ok_and(|line| line.starts_with("watching"))));
     let mut server = spawn(&cluster, "register web/a here", Some("echo up; read line"));
     assert_eq!((&*read_line(&mut server), cluster.get(1, "web/a")), ("up", Some(b"here".to_vec())));
+    assert_eq!(exit_code(spawn(&cluster, "del web/a", None)), Some(0));
+    eventually("it is put back", || cluster.get(1, "web/a").filter(|value| value == b"here"));
     drop(server.stdin.take());
     assert_eq!((exit_code(server), cluster.get(2, "web/a")), (Some(1), None));
-    let mut events = std::iter::repeat_with(|| read_line(&mut watcher));
-    assert!(events.find(|event| event.contains("\"delete\"")).is_some_and(|event| event.contains("SESSIONEND")));
+    let events = std::iter::repeat_with(|| read_line(&mut watcher));
+    assert!(
+        events.filter(|event| event.contains("\"delete\"")).nth(1).is_some_and(|event| event.contains("SESSIONEND"))
+    );
     watcher.kill().expect("it runs");
     assert_eq!(exit_code(watcher), None);
 }

@@ -32,8 +32,12 @@ pub mod code {
     pub const LOCK_NOT_HELD: &str = "lock-not-held";
     /// The grant that a write depends on no longer holds.
     pub const FENCED: &str = "fenced";
+    /// The caller lacks a permission.
+    pub const FORBIDDEN: &str = "forbidden";
+    /// The route, or the node's release, does not have a parameter.
+    pub const UNKNOWN_PARAMETER: &str = "unknown-parameter";
     /// The codes with which a cluster refuses a write that it would take without its idempotency key.
-    pub const NO_IDEMPOTENCY: [&str; 3] = ["unknown-parameter", "old-release", "idempotency-full"];
+    pub const NO_IDEMPOTENCY: [&str; 3] = [UNKNOWN_PARAMETER, "old-release", "idempotency-full"];
     /// The condition of a write did not hold.
     pub const PRECONDITION_FAILED: &str = "precondition-failed";
     /// What is stored is no number that could be added to.

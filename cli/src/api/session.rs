@@ -32,7 +32,7 @@ pub struct SessionView {
     /// Up to 100 of the locks that it holds or waits for. Only when one session is inspected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<String>,
-    /// The same for its ephemeral keys, with invalid UTF-8 replaced. Others may have changed or deleted some.
+    /// The same for its ephemeral keys, with invalid UTF-8 replaced. One that is gone stays listed for seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
 }

@@ -3,7 +3,7 @@
 //! A client has one random key for each write in flight, and uses it again with the next `sequence`. So what the cluster
 //! keeps for it does not grow with its writes. Releases that would ignore the key refuse that parameter.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -41,6 +41,48 @@ impl IdempotencyKeyPool {
     }
 }
 
+/// Puts requests in order: once the cluster has run one, it refuses those that were sent before, however late they come.
+#[derive(Debug)]
+pub(super) struct RequestOrder {
+    client: Client,
+    key: Option<(Arc<IdempotencyKeyPool>, IdempotencyKey)>,
+}
+
+impl RequestOrder {
+    pub(super) fn new(client: &Client) -> Self {
+        let key = client.key_pool.as_ref().and_then(|pool| Some((Arc::clone(pool), pool.take()?)));
+        Self { client: client.clone(), key }
+    }
+
+    /// For requests that are harmless if they come late.
+    pub(super) fn unordered(client: &Client) -> Self {
+        Self { client: client.clone(), key: None }
+    }
+
+    pub(super) async fn send(&mut self, call: ApiRequest) -> Result<ApiResponse, ClientError> {
+        if let Some((_, key)) = &mut self.key {
+            key.sequence += 1;
+            let result = self.client.send(call.with_idempotency_key(key.clone())).await;
+            if !result.as_ref().is_err_and(refuses_keys) {
+                return result;
+            }
+        }
+        self.client.send(call).await
+    }
+}
+
+impl Drop for RequestOrder {
+    fn drop(&mut self) {
+        if let Some((pool, key)) = self.key.take() {
+            pool.lock().idle.push(key);
+        }
+    }
+}
+
+fn refuses_keys(error: &ClientError) -> bool {
+    code::NO_IDEMPOTENCY.iter().any(|code| error.has_code(code))
+}
+
 fn new_key() -> Option<IdempotencyKey> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).ok()?;
@@ -67,7 +109,7 @@ impl Client {
         };
         let result = self.send_until_known(best.clone(), &call.with_idempotency_key(key.clone()), deadline).await;
         pool.lock().idle.push(key);
-        if !result.as_ref().is_err_and(|error| code::NO_IDEMPOTENCY.iter().any(|code| error.has_code(code))) {
+        if !result.as_ref().is_err_and(refuses_keys) {
             return result;
         }
         pool.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);

@@ -21,14 +21,24 @@ impl Client {
     /// Returns the first page of a listing, or the one after this cursor. Any node merges it from
     /// all leaders.
     pub async fn list(&self, listing: &Listing, cursor: Option<&str>) -> Result<ListAnswer, ClientError> {
+        self.list_page(listing, cursor.map(|cursor| ("cursor", cursor))).await
+    }
+
+    /// Returns the first page of the keys that are greater than `key`. A reader of sequential keys that passes the last
+    /// one that it has seen misses none.
+    pub async fn list_after(&self, listing: &Listing, key: &[u8]) -> Result<ListAnswer, ClientError> {
+        self.list_page(listing, Some(("start64", &to_key64(&[key, b"\0"].concat())))).await
+    }
+
+    async fn list_page(&self, listing: &Listing, from: Option<(&str, &str)>) -> Result<ListAnswer, ClientError> {
         let mut target = PATH.to_owned();
         append_query_parameter(&mut target, "prefix64", &to_key64(&listing.prefix));
         append_query_parameter(&mut target, "values", if listing.values { "true" } else { "false" });
         if let Some(limit) = listing.limit {
             append_query_parameter(&mut target, "limit", &limit.to_string());
         }
-        if let Some(cursor) = cursor {
-            append_query_parameter(&mut target, "cursor", cursor);
+        if let Some((parameter, value)) = from {
+            append_query_parameter(&mut target, parameter, value);
         }
         self.send(ApiRequest::new(Method::GET, target)).await?.parse_json(false)
     }

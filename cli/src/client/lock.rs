@@ -18,17 +18,21 @@
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
-use tokio::time::{Instant, sleep};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::idempotency::RETRY_PAUSE;
+use super::claims::Turn;
+use super::idempotency::{RETRY_PAUSE, RequestOrder};
 use super::session::Session;
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::duration::{duration_to_ms, format_ms};
-use crate::api::problem::code;
+use crate::api::problem::{Outcome, code};
 use crate::api::session::{Fence, LockGrant, LockView, lock_path};
 
 /// How long each request waits, and so how long a node that hangs can hide a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);
+/// How long a call waits at least for the session's previous call on the same lock.
+const TURN_WAIT: Duration = Duration::from_secs(1);
 
 /// How to acquire a lock: by default exclusively, and however long that takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,27 +62,106 @@ pub struct Lock {
 impl Session {
     /// Acquires a lock, and keeps its place in the queue through failures of nodes. `None`: the wait has ended first.
     ///
-    /// The lock is the session's: acquiring it again returns the same grant. After an error, or if this is cancelled,
-    /// the session may still be in the queue.
+    /// The lock is the session's: acquiring it again returns the same grant. After an error, or if this is cancelled, a
+    /// task has the session leave the queue, or release a grant that nobody was told of.
     pub async fn lock(&self, name: &str, options: &LockOptions) -> Result<Option<Lock>, ClientError> {
         let end = options.wait.map(|wait| Instant::now() + wait);
+        let turn_wait = options.wait.map_or(Duration::MAX, |wait| wait.max(TURN_WAIT));
+        let Ok(turn) = timeout(turn_wait, self.client().claims.turn(self.id(), name)).await else { return Ok(None) };
+        // An earlier call's grant must outlast a failure of this one.
+        let (is_held, order) = (turn.held.is_some(), RequestOrder::new(self.client()));
+        let mut claim = UnsettledClaim { session: self, name, token: None, is_due: false, parts: Some((turn, order)) };
         loop {
             let left = end.map_or(Duration::MAX, |end| end.saturating_duration_since(Instant::now()));
             let (session, permits, keeps_place) = (self.id(), options.permits, POLL_WAIT < left);
             let target = format!("{}?session={session}&permits={permits}&keep_place={keeps_place}", lock_path(name));
             let request = ApiRequest { body: options.value.clone().into(), ..long_poll(Method::POST, target, left) };
-            match self.client().send(request).await {
+            let was_due = claim.is_due;
+            claim.is_due |= !is_held;
+            match claim.order().send(request).await {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     let LockGrant { fence: token } = answer.parse_json(true)?;
+                    claim.settle(Some(token));
                     return Ok(Some(Lock { session: self.clone(), fence: Fence { lock: name.to_owned(), token } }));
                 }
-                Ok(_still_queued) => {}
-                Err(error) if error.has_code(code::LOCK_BUSY) => return Ok(None),
+                // So the earlier grant has ended.
+                Ok(_still_queued) => claim.is_due = true,
+                Err(error) if error.has_code(code::LOCK_BUSY) => {
+                    claim.settle(None);
+                    return Ok(None);
+                }
                 Err(error) if error.is_transient() && !left.is_zero() => sleep(RETRY_PAUSE).await,
-                Err(error) => return Err(error),
+                Err(error) => {
+                    claim.is_due &= was_due || error.outcome() == Outcome::Unknown;
+                    return Err(error);
+                }
             }
         }
     }
+}
+
+/// A claim on a lock that no caller will own unless it is settled. If it is dropped before, a task releases it, and the
+/// session's next call on that lock waits for the task.
+struct UnsettledClaim<'a> {
+    session: &'a Session,
+    name: &'a str,
+    /// `None`: whatever the session holds or awaits.
+    token: Option<u64>,
+    /// Whether there may be anything to release.
+    is_due: bool,
+    parts: Option<(Turn, RequestOrder)>,
+}
+
+impl UnsettledClaim<'_> {
+    fn order(&mut self) -> &mut RequestOrder {
+        &mut self.parts.as_mut().expect("they stay until it is settled").1
+    }
+
+    /// Ends the turn. The session then holds the lock with this token, if any.
+    fn settle(mut self, held: Option<u64>) {
+        if let Some((mut turn, _)) = self.parts.take() {
+            turn.held = held;
+        }
+    }
+}
+
+impl Drop for UnsettledClaim<'_> {
+    fn drop(&mut self) {
+        // Without a runtime, nothing keeps the session alive either.
+        let (Some((mut turn, mut order)), true, Ok(runtime)) = (self.parts.take(), self.is_due, Handle::try_current())
+        else {
+            return;
+        };
+        let (name, session, token) = (self.name.to_owned(), self.session.id(), self.token);
+        let is_kept_alive = self.session.is_kept_alive_fn();
+        runtime.spawn(async move {
+            while is_kept_alive()
+                && let Err(error) = send_release(&mut order, &name, session, token).await
+                && error.is_transient()
+            {
+                sleep(RETRY_PAUSE).await;
+            }
+            turn.held = None;
+            drop(turn);
+        });
+    }
+}
+
+async fn send_release(
+    order: &mut RequestOrder,
+    name: &str,
+    session: u64,
+    token: Option<u64>,
+) -> Result<(), ClientError> {
+    let target = format!("{}?session={session}", lock_path(name));
+    if let Some(token) = token {
+        match order.send(ApiRequest::new(Method::DELETE, format!("{target}&fence={token}"))).await {
+            // That node runs release 0.3.
+            Err(error) if error.has_code(code::UNKNOWN_PARAMETER) => {}
+            released => return released.map(drop),
+        }
+    }
+    order.send(ApiRequest::new(Method::DELETE, target)).await.map(drop)
 }
 
 impl Lock {
@@ -112,20 +195,47 @@ impl Lock {
         }
     }
 
-    /// Releases it, or resigns as the leader.
+    /// Releases this grant and no later one, or resigns as the leader. After an error, or if this is cancelled, a task
+    /// goes on trying.
     pub async fn release(self) -> Result<(), ClientError> {
-        let (session, name) = (&self.session, &self.fence.lock);
-        match session.retry_while_valid(|| session.client().release_lock(name, session.id())).await {
-            Err(error) if error.has_code(code::LOCK_NOT_HELD) || error.has_code(code::NO_SUCH_SESSION) => Ok(()),
-            released => released,
+        let (session, Fence { lock: name, token }) = (&self.session, &self.fence);
+        // Only a call that waits for the lock keeps the turn for long, and then this grant has ended.
+        let turn = timeout(TURN_WAIT, session.client().claims.turn(session.id(), name))
+            .await
+            .ok()
+            .filter(|turn| turn.held == Some(*token));
+        let parts = turn.map(|turn| (turn, RequestOrder::new(session.client())));
+        let claim = UnsettledClaim { session, name, token: Some(*token), is_due: true, parts };
+        match session.retry_while_valid(|| session.client().release_grant(&self.fence, session.id())).await {
+            Err(error) if !error.has_code(code::LOCK_NOT_HELD) && !error.has_code(code::NO_SUCH_SESSION) => Err(error),
+            Ok(()) | Err(_) => {
+                claim.settle(None);
+                Ok(())
+            }
         }
     }
 }
 
 impl Client {
-    /// Has a session release a lock, or leave its queue.
+    /// Has a session release a lock, or leave its queue. It releases the grant that the session has now, and no later one.
     pub async fn release_lock(&self, name: &str, session: u64) -> Result<(), ClientError> {
-        self.send(ApiRequest::new(Method::DELETE, format!("{}?session={session}", lock_path(name)))).await.map(drop)
+        let token = match self.inspect_lock(name).await {
+            Ok(lock) => lock.holders.iter().find(|holder| holder.session == session).and_then(|holder| holder.fence),
+            // A user may be allowed to release a lock, and not to inspect it.
+            Err(error) if error.has_code(code::FORBIDDEN) => None,
+            Err(error) => return Err(error),
+        };
+        match token {
+            Some(token) => self.release_grant(&Fence { lock: name.to_owned(), token }, session).await,
+            None => send_release(&mut RequestOrder::new(self), name, session, None).await,
+        }
+    }
+
+    /// Has a session release this grant. Repeating it is safe: it never releases another.
+    pub async fn release_grant(&self, grant: &Fence, session: u64) -> Result<(), ClientError> {
+        send_release(&mut RequestOrder::unordered(self), &grant.lock, session, Some(grant.token)).await?;
+        self.claims.forget_grant(session, &grant.lock, grant.token);
+        Ok(())
     }
 
     /// Returns who holds a lock, and who waits.

@@ -38,7 +38,8 @@ mod backup;
 pub mod bulk;
 pub mod cache;
 mod call;
-pub mod cluster;
+pub mod claims;
+mod cluster;
 pub mod command;
 pub mod curl;
 #[cfg(feature = "commands")]
@@ -115,6 +116,7 @@ pub struct Client {
     token: Option<token::Token>,
     curl: Option<Arc<curl::CurlPrinter>>,
     near_caches: Arc<near::own_writes::NearCacheRegistry>,
+    claims: claims::Claims,
 }
 
 impl Client {
@@ -167,6 +169,7 @@ impl Client {
             token,
             curl,
             near_caches: Arc::default(),
+            claims: claims::Claims::default(),
         }
     }
 

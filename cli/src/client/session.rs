@@ -35,6 +35,7 @@ struct SessionInner {
 impl Drop for SessionInner {
     fn drop(&mut self) {
         self.keeper.abort();
+        self.client.claims.forget_session(self.id);
     }
 }
 
@@ -130,6 +131,12 @@ impl Session {
         &self.0.client
     }
 
+    /// Returns a test of whether it is still kept alive, which does not keep it so.
+    pub(super) fn is_kept_alive_fn(&self) -> impl Fn() -> bool + use<> {
+        let valid_until = self.0.valid_until.clone();
+        move || valid_until.has_changed().is_ok()
+    }
+
     /// Returns for how long it cannot end, unless someone closes it. Zero: it is in doubt, or has ended.
     pub fn time_left(&self) -> Duration {
         self.0.valid_until.borrow().map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
@@ -161,7 +168,7 @@ impl Session {
     }
 
     /// Repeats an idempotent request through failures, for a TTL at most.
-    pub(super) async fn retry_while_valid<F: Future<Output = Result<(), ClientError>>>(
+    pub(crate) async fn retry_while_valid<F: Future<Output = Result<(), ClientError>>>(
         &self,
         request: impl Fn() -> F,
     ) -> Result<(), ClientError> {

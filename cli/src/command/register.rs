@@ -1,9 +1,11 @@
 //! `steadfast register`
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::sleep;
 
 use super::args::{parse_key, parse_session_ttl};
 use super::error::CliError;
@@ -13,9 +15,12 @@ use super::supervise::{StopSignals, close_session_after, run_in_session};
 use super::write::read_argument_bytes;
 use crate::api::VALUE_BYTES_MAX;
 use crate::client::Client;
-use crate::client::kv::Condition;
+use crate::client::kv::{Condition, Consistency};
 use crate::client::session::Session;
 use crate::output::CliCommandResult;
+
+/// How often it looks whether its key is still there.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const HELP: &str = "\
 Stores an ephemeral key for as long as a command runs, or without one until it is interrupted.
@@ -24,7 +29,8 @@ Examples:
   steadfast register services/web/a 10.0.0.7:8080 -- ./server
   steadfast register services/web/a 10.0.0.7:8080 --ttl 5s
 
-Give each instance a key of its own: a second one takes the key over, and deletes it when it ends.
+A key that is deleted or flushed is put back within a second or so. Give each instance a key of its
+own: a second one takes the key over until it ends.
 Others find it with `steadfast list` and `steadfast watch`. A command is run as by `steadfast lock`.
 If the session ends, the exit code is 7: let a supervisor start it again.";
 
@@ -62,13 +68,40 @@ async fn register(
     globals: &GlobalCliOptions,
 ) -> Result<u8, CliError> {
     let mut signals = StopSignals::listen();
-    session.ephemeral_client().put(key, value, None, &Condition::Always).await?;
-    if !command.is_empty() {
-        return run_in_session(command, (session, None), signals, globals).await;
-    }
+    let client = session.ephemeral_client();
+    let put = async || client.put(key, value.clone(), None, &Condition::Always).await.map(drop);
+    session.retry_while_valid(&put).await?;
+    let run = async {
+        if !command.is_empty() {
+            return run_in_session(command, (session, None), signals, globals).await;
+        }
+        tokio::select! {
+            biased;
+            _ = signals.next() => Ok(0),
+            () = session.ended() => Err(CliError::SessionLost),
+        }
+    };
     tokio::select! {
         biased;
-        _ = signals.next() => Ok(0),
-        () = session.ended() => Err(CliError::SessionLost),
+        code = run => code,
+        never = keep_stored(&client, key, &value) => match never {},
+    }
+}
+
+/// Puts the key back whenever it is missing. One that another instance has taken over is left to that.
+///
+/// It polls, because a node lets only so many requests wait, and a cluster may have more instances than that.
+async fn keep_stored(client: &Client, key: &[u8], value: &Bytes) -> Infallible {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let stored = match client.get(key, Consistency::Linearizable).await {
+            Ok(read) if read.found.is_none() => {
+                client.put(key, value.clone(), None, &Condition::Absent).await.map(drop)
+            }
+            read => read.map(drop),
+        };
+        if let Err(error) = stored {
+            tracing::debug!(%error, "the key is checked again later");
+        }
     }
 }

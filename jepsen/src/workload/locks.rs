@@ -67,10 +67,10 @@ impl WorkloadClient {
         lock.ok()
     }
 
-    async fn release(&mut self, Fence { lock, token }: &Fence, session: u64) {
+    async fn release(&mut self, grant @ Fence { lock, token }: &Fence, session: u64) {
         let asked = HistoryEventPayload { value: HistoryValue::One(*token), ..HistoryEventPayload::default() };
         let (http, begun) = self.begin_over_http(JepsenOpFunction::Release, lock, asked);
-        let released = http.release_lock(lock, session).await;
+        let released = http.release_grant(grant, session).await;
         self.complete_with_value((begun, lock), released.map(|()| HistoryValue::Null).map_err(Into::into), true).await;
     }
 

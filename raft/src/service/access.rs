@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use steadfast_state::entry::access::{SecretHash, UserRights};
+use steadfast_state::entry::access::{SecretHash, UserDirectory, UserRecord, UserRights};
 use steadfast_state::permissions::AccessDenied;
 
 use super::Node;
@@ -16,6 +16,13 @@ pub struct AuthenticatedCaller {
     pub secret: SecretHash,
     /// Called for each refusal.
     pub on_denied: Box<dyn Fn(&AccessDenied) + Send + Sync>,
+}
+
+impl AuthenticatedCaller {
+    /// A new user of the same name has other secrets, so it is not found.
+    fn find_in<'a>(&self, users: &'a UserDirectory, now_ms: u64) -> Result<&'a UserRecord, AccessDenied> {
+        users.users.get(&self.user).filter(|it| it.accepts_secret(&self.secret, now_ms)).ok_or(AccessDenied::Login)
+    }
 }
 
 impl fmt::Debug for AuthenticatedCaller {
@@ -47,9 +54,15 @@ impl Node {
         let Some(caller) = &self.caller else { return Ok(None) };
         let table = self.inner.ctx.routing_table();
         let users = table.cluster_map().users();
-        let user = users.users.get(&caller.user);
-        let user = user.filter(|it| it.accepts_secret(&caller.secret, self.wall_ms()));
-        Ok(Some(users.rights_of(user.ok_or(AccessDenied::Login)?)).filter(|rights| !rights.is_admin()))
+        Ok(Some(users.rights_of(caller.find_in(users, self.wall_ms())?)).filter(|rights| !rights.is_admin()))
+    }
+
+    /// Returns the [identity](UserRecord::identity) of its caller. Empty without a login.
+    pub(super) fn caller_identity(&self) -> Result<String, AccessDenied> {
+        let Some(caller) = &self.caller else { return Ok(String::new()) };
+        let table = self.inner.ctx.routing_table();
+        let user = caller.find_in(table.cluster_map().users(), self.wall_ms());
+        user.map(|user| user.identity(&caller.user)).inspect_err(|denied| self.report_denied(denied))
     }
 
     /// Applies a check to its caller's rights, unless they allow everything, and reports a refusal.

@@ -73,6 +73,9 @@ impl NodeInner {
                 Box::pin(async move {
                     let shard = self.replica_or_refuse(group)?;
                     shard.check_restart_guard()?;
+                    if kind == PeerRequestKind::TransferLeader {
+                        self.note_transfer(group, from);
+                    }
                     network::handle_election_rpc(shard.raft(), kind, body).await
                 })
             }

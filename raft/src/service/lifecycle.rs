@@ -192,6 +192,7 @@ impl NodeInner {
             views: CollectionViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyTurns::default(),
             probe: Default::default(),
+            sessions_transfer_term: Default::default(),
             inspection_handlers: Default::default(),
             upload_bytes: Semaphore::new(ctx().config.settings.request_limits.request_bytes_max),
             writer: Mutex::default(),
@@ -247,8 +248,9 @@ impl NodeInner {
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
         self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));
         self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));
-        self.spawn(super::sessions::run_expiry_checks);
-        self.spawn(super::sessions::run_ephemeral_key_removal);
+        self.spawn(|inner| Node::new(inner).run_expiry_checks());
+        self.spawn(|inner| Node::new(inner).run_session_closing());
+        self.spawn(|inner| Node::new(inner).run_key_pruning());
         self.spawn(super::sentinel::run_master_choice);
     }
 

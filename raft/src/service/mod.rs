@@ -24,6 +24,7 @@ pub(crate) mod scan;
 mod script_reads;
 pub(crate) mod scripts;
 mod sentinel;
+pub mod sequences;
 pub mod sessions;
 pub(crate) mod settings;
 mod status;
@@ -33,6 +34,7 @@ pub mod walk;
 pub mod watch;
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use steadfast_codec::types::ClusterId;
@@ -86,6 +88,8 @@ pub(crate) struct NodeInner {
     pub(crate) views: CollectionViewStore,
     pub(crate) large_replies: LargeReplyTurns,
     pub(crate) probe: Probe,
+    /// The number of the term that follows the last transfer of leadership in the shard of the sessions.
+    pub(crate) sessions_transfer_term: AtomicU64,
     /// One for each topic.
     pub(crate) inspection_handlers: [OnceLock<InspectionHandler>; 2],
     /// A permit for each byte that this node may upload at once.

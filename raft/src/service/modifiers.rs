@@ -9,7 +9,7 @@ use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
-use steadfast_state::entry::session::{Fence, SessionId};
+use steadfast_state::entry::session::{Fence, SessionId, SessionOperation};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,8 +46,8 @@ impl IdempotencyKey {
     }
 
     /// The hash is cryptographic, so that no user can find a key that names another's record.
-    fn id_for(&self, user: &String) -> u128 {
-        let hash = Sha256::digest((user, &self.text, self.item).to_bytes());
+    fn id_for(&self, identity: &String) -> u128 {
+        let hash = Sha256::digest((identity, &self.text, self.item).to_bytes());
         u128::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }
 }
@@ -83,7 +83,7 @@ impl Node {
             check_key_lengths(request, modifiers.is_sequential)?;
         }
         if let Some(key) = idempotency_key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) {
-            let idempotency = self.idempotency_for(&key, fingerprint(request, &modifiers));
+            let idempotency = self.idempotency_for(&key, fingerprint(request, &modifiers))?;
             self.check_key_unused_here(&idempotency)?;
             modifiers.idempotency = Some(idempotency);
         }
@@ -91,15 +91,15 @@ impl Node {
         Ok(())
     }
 
-    fn idempotency_for(&self, key: &IdempotencyKey, fingerprint: u64) -> Idempotency {
+    fn idempotency_for(&self, key: &IdempotencyKey, fingerprint: u64) -> Result<Idempotency, RequestError> {
         let tuning = self.tuning();
-        Idempotency {
-            id: key.id_for(&self.user_name()),
+        Ok(Idempotency {
+            id: key.id_for(&self.caller_identity()?),
             sequence: key.sequence,
             fingerprint,
             ttl: TtlMs(u64::try_from(tuning.idempotency_ttl.as_millis()).expect("the setting is bounded")),
             table_bytes_max: self.idempotency_bytes_per_shard(),
-        }
+        })
     }
 
     pub(super) fn idempotency_bytes_per_shard(&self) -> u64 {
@@ -142,6 +142,13 @@ fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
         *options = BatchExecutionContext { release: ReleaseVersion::V0_3, ..BatchExecutionContext::default() };
         same.conditions.clear();
         same.commands.iter_mut().for_each(name_script_by_hash);
+    }
+    if let [KeyCommand::Session(command)] = &mut same.commands[..] {
+        (command.release, command.restricted_to) = (None, None);
+        // It depends on the node's load, and on how much of its time a client has left.
+        if let SessionOperation::Acquire { may_wait, .. } = &mut command.operation {
+            *may_wait = false;
+        }
     }
     let session = modifiers.owner.as_ref().map(|owner| owner.session);
     xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())

@@ -7,7 +7,7 @@
 //!
 //! Each shard is first asked for its likely share of the page, so a page reads about as many keys
 //! as it returns. A page is linearizable per shard, or as stale as it says. It is no snapshot
-//! across shards.
+//! across shards, but it skips no [sequential key](super::sequences).
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,7 @@ use crate::node::api::{FreshnessGuarantee, KeyListPage, ReadConsistency, Request
 use crate::replica::read::scan::{KeyScanRangeAndLimits, ListedKey, ShardScanPage};
 use crate::routing::read::ShardKeyScanRequest;
 use crate::service::Node;
+use crate::service::sequences::SeenSequences;
 
 impl Node {
     /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `bytes_max`. A stale page is no older
@@ -40,13 +41,13 @@ impl Node {
         prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
         for prefix in prefixes {
             let part = KeyScanRangeAndLimits { prefix, ..scan.clone() };
-            let mut page = self.fetch_merged_page(part, consistency, seen, deadline).await?;
+            let mut page = self.fetch_page(part, consistency, seen, deadline).await?;
             page.covered_up_to = page.covered_up_to.or_else(|| page.keys.last().map(|listed| listed.key.clone()));
             if page.covered_up_to.is_some() {
                 return Ok(page);
             }
         }
-        self.fetch_merged_page(KeyScanRangeAndLimits { prefix: last, ..scan }, consistency, seen, deadline).await
+        self.fetch_page(KeyScanRangeAndLimits { prefix: last, ..scan }, consistency, seen, deadline).await
     }
 
     /// Whether the caller may read what all keys with `prefix` hold, in `db` or else in all databases.
@@ -97,6 +98,40 @@ impl Node {
         self.check_db_supported(scan.db, deadline).await?;
         let request = ShardKeyScanRequest { shard, scan, consistency };
         Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.forwarding, deadline)).await
+    }
+
+    /// Returns a page that ends before any sequential key that it would skip.
+    async fn fetch_page(
+        &self,
+        scan: KeyScanRangeAndLimits,
+        consistency: ReadConsistency,
+        seen: &[ResponseHeader],
+        deadline: Instant,
+    ) -> Result<KeyListPage, RequestError> {
+        loop {
+            let mut page = self.fetch_merged_page(scan.clone(), consistency, seen, deadline).await?;
+            if page.headers.len() == 1 || matches!(consistency, ReadConsistency::Stale { .. }) {
+                return Ok(page);
+            }
+            let passed = || page.keys.iter().map(|listed| &listed.key).chain(&page.covered_up_to);
+            let Some(sequences) = SeenSequences::among(passed().map(|key| &key[..])) else { return Ok(page) };
+            let keys_max = u32::try_from(page.keys.len().max(1)).expect("a page is short");
+            let second_look = KeyScanRangeAndLimits { keys_max, with_values: false, ..scan.clone() };
+            let again = self.fetch_merged_page(second_look, consistency, seen, deadline).await?;
+            let end = match again.keys.iter().find(|listed| sequences.has_skipped(&listed.key)) {
+                Some(skipped) => match page.keys.iter().rfind(|listed| listed.key < skipped.key) {
+                    Some(before) => Some(before.key.clone()),
+                    // The next attempt has that key.
+                    None => continue,
+                },
+                None => again.covered_up_to.filter(|end| passed().any(|key| end < key)),
+            };
+            if let Some(end) = end {
+                page.keys.retain(|listed| listed.key <= end);
+                page.covered_up_to = Some(end);
+            }
+            return Ok(page);
+        }
     }
 
     async fn fetch_merged_page(

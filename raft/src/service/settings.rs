@@ -88,7 +88,14 @@ impl Node {
     }
 
     /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
-    pub async fn compare_and_set_users(&self, edited: UserDirectory, deadline: Instant) -> Result<bool, RequestError> {
+    pub async fn compare_and_set_users(
+        &self,
+        mut edited: UserDirectory,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        if !self.has_release_0_4() {
+            edited.users.values_mut().for_each(|user| user.id = None);
+        }
         let next = UserDirectory { version: edited.version + 1, ..edited };
         self.commit_meta_command_and_wait(MetaCommand::Users(Arc::new(next)), deadline).await
     }

@@ -2,7 +2,8 @@
 //! their session, and a write with an idempotency key counts once.
 
 use std::cell::Cell;
-use std::future::pending;
+use std::collections::BTreeSet;
+use std::future::{pending, ready};
 
 use futures_util::future::join_all;
 use steadfast_codec::types::Database;
@@ -10,9 +11,12 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::session::{ClaimState, Fence, LockName, LockRequest, SessionError, SessionId};
 
+use tokio::time::timeout;
+
 use super::cross_shard::{bootstrap, isolate, leader_of, shard_of};
 use super::*;
-use crate::service::blocking::LockWait;
+use crate::node::api::KeyScanRangeAndLimits;
+use crate::service::blocking::{LockRelease, LockWait, WaitEnd};
 use crate::service::modifiers::{IdempotencyKey, WriteModifiers};
 use crate::service::sessions::SessionTtl;
 
@@ -37,7 +41,17 @@ async fn open(host: &SimHost, ttl: Duration) -> SessionId {
 
 async fn acquire(host: &SimHost, session: SessionId, wait_max: Duration) -> Result<ClaimState, RequestError> {
     let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
-    host.node.acquire_lock(request, (LockWait { wait_max, timeout: PATIENCE }, false), pending()).await
+    host.node.acquire_lock(request, LockWait { wait_max, timeout: PATIENCE }, false, pending()).await
+}
+
+async fn release(host: &SimHost, session: SessionId) -> Result<(), RequestError> {
+    host.node.release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), pending()).await
+}
+
+/// Returns how many sessions hold the lock or wait for it.
+async fn count_claims(host: &SimHost) -> u64 {
+    let lock = host.node.inspect_lock(lock_name(), deadline()).await.expect("the cluster serves");
+    lock.holder_count + lock.waiter_count
 }
 
 async fn acquire_fence(host: &SimHost, session: SessionId) -> Fence {
@@ -86,6 +100,143 @@ fn session_outlasts_a_loss_of_the_quorum_and_then_expires() {
 }
 
 #[test]
+fn transfers_of_leadership_do_not_renew_a_session_and_a_failover_does() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        sleep(3 * TTL).await;
+        let (shard, id) = (sessions_shard(&hosts), open(&hosts[0], TTL).await);
+        for _ in 0..6 {
+            sleep(TTL / 4).await;
+            let to = hosts[(leader_of(&hosts, shard) + 1) % 3].node.id();
+            hosts[0].node.transfer_leader(shard, to, deadline()).await.expect("it is caught up");
+        }
+        assert!(is_refused(&hosts[0].node.inspect_session(id, deadline()).await, SessionError::NoSession));
+
+        let leader = leader_of(&hosts, shard);
+        let (other, id) = (&hosts[(leader + 1) % 3], open(&hosts[0], TTL).await);
+        sleep(TTL - Duration::from_millis(200)).await;
+        isolate(&fabric, 3, leader);
+        other.node.inspect_session(id, deadline()).await.expect("a failover is a pause");
+        sleep(TTL / 2).await;
+        other.node.inspect_session(id, deadline()).await.expect("it has a whole TTL");
+    });
+}
+
+#[test]
+fn waiter_that_leaves_at_any_moment_holds_nothing_unless_a_repeat_still_waits() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        fabric.set_latency(Duration::from_millis(1), Duration::from_millis(4));
+        let (holder, waiter) = (open(&hosts[0], 300 * TTL).await, open(&hosts[0], 300 * TTL).await);
+        let mut told_count = 0;
+        for round in 0..60 {
+            acquire_fence(&hosts[0], holder).await;
+            let (leaves_after, is_repeated) = (Duration::from_millis(round * 2), round % 4 == 3);
+            let leaving = timeout(leaves_after, acquire(&hosts[1], waiter, PATIENCE));
+            let repeat = async {
+                if is_repeated {
+                    acquire_fence(&hosts[2], waiter).await;
+                }
+            };
+            let passing_on = async {
+                sleep(Duration::from_millis(60)).await;
+                release(&hosts[0], holder).await.expect("it holds it");
+            };
+            let is_told = tokio::join!(leaving, repeat, passing_on).0.is_ok();
+            sleep(Duration::from_millis(200)).await;
+            assert_eq!(release(&hosts[0], waiter).await.is_ok(), is_told || is_repeated, "round {round}");
+            told_count += u32::from(is_told);
+        }
+        assert!((1..50).contains(&told_count), "{told_count}");
+    });
+}
+
+#[test]
+fn requests_that_a_client_gave_up_at_a_node_that_was_cut_off_leave_later_grants_alone() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        let leader = leader_of(&hosts, sessions_shard(&hosts));
+        let (cut_off, session) = ((leader + 1) % 3, open(&hosts[0], 30 * TTL).await);
+        for is_release in [true, false] {
+            isolate(&fabric, 3, cut_off);
+            sleep(3 * TTL).await;
+            let (node, left) = (&hosts[cut_off].node, ready(WaitEnd::ClientLeft));
+            let late = async {
+                if is_release {
+                    node.release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), left).await
+                } else {
+                    let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
+                    let wait = LockWait { wait_max: Duration::ZERO, timeout: PATIENCE };
+                    node.acquire_lock(request, wait, false, left).await.map(drop)
+                }
+            };
+            let going_on = async {
+                sleep(TTL / 2).await;
+                if is_release {
+                    acquire_fence(&hosts[leader], session).await;
+                } else {
+                    release(&hosts[leader], session).await.expect("it holds it");
+                }
+                fabric.heal_all();
+            };
+            assert!(matches!(tokio::join!(late, going_on).0, Err(RequestError::Unknown(_))));
+            sleep(3 * TTL).await;
+            assert_eq!(count_claims(&hosts[leader]).await, u64::from(is_release));
+        }
+    });
+}
+
+#[test]
+fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        fabric.set_latency(Duration::from_millis(1), Duration::from_millis(30));
+        let writers_left = Cell::new(3);
+        let write = async |host: &SimHost| {
+            for _ in 0..20 {
+                let item =
+                    (Bytes::from("q/").try_into().expect("it is short"), Bytes::new().try_into().expect("it is short"));
+                host.node.put_sequential(item, None, deadline()).await.expect("the cluster serves");
+            }
+            writers_left.set(writers_left.get() - 1);
+        };
+        let read = async |host: &SimHost| {
+            let mut seen = BTreeSet::<Bytes>::new();
+            loop {
+                let (is_last, prefix) = (writers_left.get() == 0, Bytes::from("q/"));
+                let from = seen.last().map(|last| [&last[..], b"\0"].concat().into()).unwrap_or_default();
+                let (db, keys_max, bytes_max) = (Database::ZERO, 100, 1 << 20);
+                let scan = KeyScanRangeAndLimits { db, from, prefix, keys_max, bytes_max, with_values: true };
+                let page = host.node.list_keys(scan, ReadConsistency::Linearizable, &[], deadline()).await;
+                seen.extend(page.expect("the cluster serves").keys.into_iter().map(|listed| listed.key));
+                if is_last {
+                    return seen.len();
+                }
+            }
+        };
+        let (_, counts) = tokio::join!(join_all(hosts.iter().map(write)), join_all(hosts.iter().map(read)));
+        assert_eq!(counts, [60; 3]);
+    });
+}
+
+#[test]
+fn session_forgets_by_itself_the_keys_that_are_gone() {
+    // The leader of the sessions lacks some of the other shards.
+    with_hosts(5, |hosts, _| async move {
+        let keys = bootstrap(&hosts).await;
+        let session = open(&hosts[0], 30 * TTL).await;
+        for key in keys {
+            ephemeral(&hosts[0], session).write(put_command(key, 1), deadline()).await.expect("it is alive");
+        }
+        for left in (0..keys.len()).rev() {
+            run(&hosts[1].node, &["DEL", keys[left]]).await.expect("the cluster serves");
+            sleep(2 * TTL).await;
+            assert_eq!(hosts[2].node.inspect_session(session, deadline()).await.expect("it is alive").keys.len(), left);
+        }
+    });
+}
+
+#[test]
 fn waiters_at_any_node_are_served_in_order_across_a_failover() {
     // One of the nodes has no replica of the shard.
     with_hosts(4, |hosts, fabric| async move {
@@ -109,7 +260,7 @@ fn waiters_at_any_node_are_served_in_order_across_a_failover() {
         let fail_and_release = async {
             sleep(Duration::from_secs(1)).await;
             isolate(&fabric, 4, leader);
-            others[1].node.release_lock(lock_name(), holder, deadline()).await.expect("a failover is a pause");
+            release(others[1], holder).await.expect("a failover is a pause");
         };
         tokio::join!(join_all((0..6).map(waiter)), fail_and_release);
     });
@@ -166,7 +317,7 @@ fn no_fenced_write_takes_effect_after_its_lock_is_released() {
             };
             let release_and_read = async {
                 sleep(Duration::from_millis(3 * round as u64)).await;
-                hosts[1].node.release_lock(lock_name(), session, deadline()).await.expect("it holds it");
+                release(&hosts[1], session).await.expect("it holds it");
                 get_value(&hosts[2], key).await
             };
             let (written, seen) = tokio::join!(write, release_and_read);

@@ -13,8 +13,9 @@ use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, limits};
 use crate::entry::call::RedisReply;
 use crate::entry::codec::{AnyWriteResult, untyped};
 use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
-use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
+use crate::entry::reply::{AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::WriteRequest;
+use crate::entry::session::{ClaimId, ClaimStep, SessionCommand, SessionError, SessionOperation, SessionResult};
 use crate::failure::FailureKind;
 use crate::limit::NO_SCRIPT;
 use crate::values::sequence::{ItemSequence, SequenceIter};
@@ -115,11 +116,28 @@ impl IdempotencyRecord {
     }
 }
 
+/// Returns what runs in place of an acquire whose recorded reply names a claim. That reply may no longer be true, and a
+/// client must never be told that it holds a lock that has passed on.
+pub(crate) fn rejoin_after_replay(command: &SessionCommand, recorded: &LogCommandReply) -> Option<WriteRequest> {
+    let SessionOperation::Acquire { request, .. } = &command.operation else { return None };
+    let LogCommandResult::Write(result) = &recorded.result else { return None };
+    let [KeyCommandResult::Session(result)] = result.results() else { return None };
+    let SessionResult::Claim(state) = **result else { return None };
+    let claim = ClaimId { lock: request.lock.clone(), session: request.session, token: state.token()? };
+    let operation = SessionOperation::Claim { claim, step: ClaimStep::Rejoin };
+    Some(WriteRequest::session(SessionCommand { operation, ..command.clone() }))
+}
+
 fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
     use FailureKind::{Locked, OtherShards, ReplyTooLarge, Slow};
     match result {
         // The node sends these again.
         WriteResult::Undone(why) => !matches!(why.kind(), ReplyTooLarge | Slow | OtherShards | Locked),
+        // A late repeat could find the lock in another state, and change it.
+        WriteResult::Aborted {
+            reason: AbortReason::Session(SessionError::NotQueued | SessionError::OtherClaim),
+            ..
+        } => true,
         WriteResult::Aborted { reason, .. } => !matches!(reason, AbortReason::Session(_)),
         // A client whose watched keys have changed reads them and tries again.
         WriteResult::ConditionFailed { .. } => request.batch_options().is_none(),

@@ -56,7 +56,7 @@ impl LeaderEventProducer {
 
 impl HttpEventStreamProducer for LeaderEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
-        let info = self.node.wait_for_new_holder((self.lock.clone(), self.known), self.wait, pending()).await;
+        let info = self.node.wait_for_new_holder(self.lock.clone(), self.known, self.wait, pending()).await;
         let info = info.map_err(|error| error.to_string())?;
         if info.first_token() != self.known {
             return Ok(self.leader_event(info));

@@ -11,7 +11,7 @@
 //! | 504    | a write whose outcome is unknown                        |
 //! | 500    | a write whose outcome is unknown, and something is broken |
 //!
-//! A read changes nothing, so any failure of one is a 503.
+//! A read changes nothing, so any failure of one that is no 4xx is a 503.
 
 use axum::body::Body;
 use axum::http::header::{ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -120,7 +120,7 @@ pub(super) fn request_error_to_problem(
             Problem { status, ..*ErrorCode::OutcomeUnknown.with_detail(detail) }
         }
     };
-    if wanted == ReadOrWrite::Read {
+    if wanted == ReadOrWrite::Read && 500 <= problem.status {
         (problem.status, problem.outcome, problem.retry) = (503, Outcome::NotApplied, Retry::Safe);
     }
     Box::new(Problem { leader: leader_for_error(error, status), ..problem })
@@ -370,12 +370,14 @@ mod tests {
     }
 
     #[test]
-    fn every_read_failure_is_a_503() {
-        let refused = all_refusals().into_iter().map(|(refusal, ..)| RequestError::NotApplied(refusal));
-        let doubted = all_unknown_outcomes().into_iter().map(|(unknown, _)| RequestError::Unknown(unknown));
-        for error in refused.chain(doubted) {
+    fn read_keeps_its_4xx_and_any_other_failure_of_it_is_a_503() {
+        let of_sessions = [(SessionError::NoSession, 404), (SessionError::OtherUser, 403)];
+        let refused = all_refusals().into_iter().map(|(refusal, status, _)| (refusal, status));
+        let refused = refused.chain(of_sessions.map(|(error, status)| (RequestRefusal::Session(error), status)));
+        let doubted = all_unknown_outcomes().into_iter().map(|(unknown, _)| (RequestError::Unknown(unknown), 503));
+        for (error, status) in refused.map(|(it, status)| (RequestError::NotApplied(it), status)).chain(doubted) {
             let problem = request_error_to_problem(&error, ReadOrWrite::Read, &sample_status());
-            assert_eq!(problem.status, 503, "{error}");
+            assert_eq!(problem.status, status.min(503), "{error}");
             assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Safe), "{error}");
         }
     }

@@ -6,6 +6,7 @@ use steadfast_codec::types::{Database, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::DeletePrefixError;
 use steadfast_raft::service::cursors::ScanCursorError;
+use steadfast_raft::service::sequences::SeenSequences;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
 use steadfast_state::entry::call::RedisReply;
@@ -75,7 +76,21 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
         }
         keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
     });
-    if walked.await? { Ok(sorted_keys_reply(keys)) } else { Err(Failure::reply_too_large("use SCAN")) }
+    if !walked.await? {
+        return Err(Failure::reply_too_large("use SCAN"));
+    }
+    let mut skipped = Vec::new();
+    if let Some(sequences) = SeenSequences::among(keys.iter().map(|key| &key[..])).filter(|_| !node.has_one_shard()) {
+        let second_look = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
+            if sequences.has_skipped(key) && glob_matches(pattern, key) {
+                skipped.push(Bytes::copy_from_slice(key));
+            }
+            true
+        });
+        second_look.await?;
+    }
+    keys.append(&mut skipped);
+    Ok(sorted_keys_reply(keys))
 }
 
 pub(super) async fn count_in_slot(node: &Node, db: Database, slot: Slot) -> RespHandlerResult {

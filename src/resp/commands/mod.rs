@@ -17,7 +17,7 @@ use super::command::ConnectionCommandFlag::{
     AllowedWhileSubscribed, Audit, Changes, DeferredInMulti, ExtraIsSyntaxError, FiltersByRights, ImmediateInMulti,
     ModifiesTransaction, Publishes, RunsTransaction, Watches,
 };
-use super::command::ConnectionCommandHandler::{self, Async, Immediate, Subscription};
+use super::command::ConnectionCommandHandler::{self, Async, Attended, Immediate, Subscription};
 use super::command::{ConnectionCommandTable, UNLIMITED_ARGS, declare_command};
 use super::reply::count_reply;
 use super::subscriptions::SubscriptionCommand;
@@ -107,10 +107,10 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("LATENCY", 1..=UNLIMITED_ARGS, ADMIN, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(server::LATENCY)
         .doc("DOCTOR|GRAPH|HISTOGRAM|HISTORY|LATEST|RESET [...]", "Reports latency spikes and per-command latency."),
-    declare_command("LOCK", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Async(|it| Box::pin(sessions::lock(it))))
-        .doc("lock session [SHARED|PERMITS count] [VALUE value] [WAIT milliseconds] [KEEPPLACE]",
+    declare_command("LOCK", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Attended(|it| Box::pin(sessions::lock(it))))
+        .doc("lock session [SHARED|PERMITS count] [VALUE value] [WAIT milliseconds] [KEEPPLACE] [IDEMPOTENT idempotency-key]",
              "Acquires a lock. Returns its fencing token, nil if it is taken, or 0 if the session is still in its queue."),
-    declare_command("LOCKINFO", 1..=UNLIMITED_ARGS, READ, &[FiltersByRights], Async(|it| Box::pin(sessions::lock_info(it))))
+    declare_command("LOCKINFO", 1..=UNLIMITED_ARGS, READ, &[FiltersByRights], Attended(|it| Box::pin(sessions::lock_info(it))))
         .doc("lock [AFTER token] [WAIT milliseconds]",
              "Returns a lock's holders and queue. It can wait until the first holder has another token."),
     declare_command("MODULE", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
@@ -180,8 +180,8 @@ pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
         .doc("[shardchannel ...]", "Unsubscribes from these shard channels, or all."),
     declare_command("TIME", 0..=0, CONNECTION, &[DeferredInMulti], Immediate(server::time))
         .doc("", "Returns the node's time."),
-    declare_command("UNLOCK", 2..=2, WRITE, &[Changes, FiltersByRights], Async(|it| Box::pin(sessions::unlock(it))))
-        .doc("lock session", "Releases a lock, or leaves its queue."),
+    declare_command("UNLOCK", 2..=UNLIMITED_ARGS, WRITE, &[Changes, FiltersByRights], Attended(|it| Box::pin(sessions::unlock(it))))
+        .doc("lock session [FENCE token] [IDEMPOTENT idempotency-key]", "Releases a lock, or leaves its queue. With FENCE it releases only that grant."),
     declare_command("UNSUBSCRIBE", 0..=UNLIMITED_ARGS, CONNECTION, &[], unsubscribe_handler("unsubscribe", Channel))
         .doc("[channel ...]", "Unsubscribes from these channels, or all."),
     declare_command("UNWATCH", 0..=0, TRANSACTION, &[DeferredInMulti], Immediate(transaction::unwatch))

@@ -1,13 +1,13 @@
 //! `SESSION`, `LOCK`, `UNLOCK`, `LOCKINFO`, `SETSEQ`, and the modifiers of a transaction.
 
-use std::future::pending;
 use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Value};
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::blocking::LockWait;
+use steadfast_raft::service::Node;
+use steadfast_raft::service::blocking::{LockRelease, LockWait};
 use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_raft::service::sessions::SessionTtl;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
@@ -16,6 +16,7 @@ use steadfast_state::entry::session::{ClaimState, Fence, LockClaim, LockName, Lo
 use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
+use crate::resp::attended::{AttendedCommand, STILL_QUEUED};
 use crate::resp::command::ConnectionCommandHandler::Async;
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult};
 use crate::resp::reply::{count_reply, map_reply, request_error_reply, text_reply};
@@ -55,12 +56,10 @@ async fn list(ConnectionCommandContext { session, args, .. }: ConnectionCommandC
     Ok(RedisReply::List(sessions.into_iter().map(session_reply).collect()))
 }
 
-pub(super) async fn lock(
-    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
-) -> RespHandlerResult {
+pub(super) async fn lock(AttendedCommand { node, args, timeout, stop }: AttendedCommand<'_>) -> RespHandlerResult {
     let (lock, id) = (parse_lock_name(&args[0])?, parse_session(&args[1])?);
     let mut request = LockRequest { lock, session: id, permits: 1, value: String::new() };
-    let (mut wait_max, mut keeps_place, mut options) = (Duration::ZERO, false, args[2..].iter());
+    let (mut node, mut wait_max, mut keeps_place, mut options) = (node, Duration::ZERO, false, args[2..].iter());
     while let Some(option) = options.next() {
         let mut value = || options.next().ok_or(SYNTAX_ERROR);
         match option.to_ascii_uppercase().as_slice() {
@@ -69,28 +68,32 @@ pub(super) async fn lock(
             b"VALUE" => request.value = parse_value(value()?)?,
             b"WAIT" => wait_max = parse_wait(value()?)?,
             b"KEEPPLACE" => keeps_place = true,
+            b"IDEMPOTENT" => node = with_idempotency_key(&node, value()?)?,
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let wait = LockWait { wait_max, timeout: session.port.deadline() - Instant::now() };
-    Ok(match session.login.node.acquire_lock(request, (wait, keeps_place), pending()).await.map_err(to_failure)? {
+    let state = node.acquire_lock(request, LockWait { wait_max, timeout }, keeps_place, stop).await;
+    Ok(match state.map_err(to_failure)? {
         ClaimState::Granted { token } => count_reply(token),
-        ClaimState::Waiting { .. } => RedisReply::Integer(0),
+        ClaimState::Waiting { .. } => STILL_QUEUED,
         ClaimState::NotQueued => RedisReply::Nil,
     })
 }
 
-pub(super) async fn unlock(
-    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
-) -> RespHandlerResult {
-    let (lock, id) = (parse_lock_name(&args[0])?, parse_session(&args[1])?);
-    let released = session.login.node.release_lock(lock, id, session.port.deadline()).await;
+pub(super) async fn unlock(AttendedCommand { node, args, timeout, stop }: AttendedCommand<'_>) -> RespHandlerResult {
+    let (lock, id, mut node, mut token) = (parse_lock_name(&args[0])?, parse_session(&args[1])?, node, None);
+    for option in args[2..].chunks(2) {
+        match (option[0].to_ascii_uppercase().as_slice(), option) {
+            (b"FENCE", [_, number]) => token = Some(parse_number(number)?),
+            (b"IDEMPOTENT", [_, key]) => node = with_idempotency_key(&node, key)?,
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    let released = node.release_lock(LockRelease { lock, session: id, token }, Instant::now() + timeout, stop).await;
     released.map(|()| RedisReply::Done).map_err(to_failure)
 }
 
-pub(super) async fn lock_info(
-    ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
-) -> RespHandlerResult {
+pub(super) async fn lock_info(AttendedCommand { node, args, timeout, stop }: AttendedCommand<'_>) -> RespHandlerResult {
     let (lock, mut known, mut wait_max) = (parse_lock_name(&args[0])?, 0, Duration::ZERO);
     for option in args[1..].chunks(2) {
         match (option[0].to_ascii_uppercase().as_slice(), option) {
@@ -99,8 +102,7 @@ pub(super) async fn lock_info(
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let wait = LockWait { wait_max, timeout: session.port.deadline() - Instant::now() };
-    let info = session.login.node.wait_for_new_holder((lock, known), wait, pending()).await.map_err(to_failure)?;
+    let info = node.wait_for_new_holder(lock, known, LockWait { wait_max, timeout }, stop).await.map_err(to_failure)?;
     let claims = |claims: Vec<LockClaim>| RedisReply::List(claims.into_iter().map(claim_reply).collect());
     Ok(map_reply([
         ("holders", claims(info.holders)),
@@ -133,10 +135,7 @@ pub(in crate::resp) fn add_modifier(modifiers: &mut WriteModifiers, words: &[Byt
             modifiers.fence.replace(Fence { lock: parse_lock_name(lock)?, token: parse_number(token)? }).is_some()
         }
         (b"EPHEMERAL", [session]) => modifiers.session.replace(parse_session(session)?).is_some(),
-        (b"IDEMPOTENT", [key]) => {
-            let key = IdempotencyKey::new(key, 0).map_err(|error| error.to_string())?;
-            modifiers.idempotency_key.replace(key).is_some()
-        }
+        (b"IDEMPOTENT", [key]) => modifiers.idempotency_key.replace(parse_idempotency_key(key)?).is_some(),
         _ => return Err(SYNTAX_ERROR),
     };
     if is_repeated {
@@ -144,6 +143,15 @@ pub(in crate::resp) fn add_modifier(modifiers: &mut WriteModifiers, words: &[Byt
     } else {
         Ok(())
     }
+}
+
+fn with_idempotency_key(node: &Node, key: &Bytes) -> Result<Node, Failure> {
+    let idempotency_key = Some(parse_idempotency_key(key)?);
+    Ok(node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() }))
+}
+
+fn parse_idempotency_key(arg: &Bytes) -> Result<IdempotencyKey, Failure> {
+    Ok(IdempotencyKey::new(arg, 0).map_err(|error| error.to_string())?)
 }
 
 fn parse_number(arg: &Bytes) -> Result<u64, Failure> {

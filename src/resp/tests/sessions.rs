@@ -65,6 +65,100 @@ fn lock_waits_and_says_whether_the_session_is_still_queued() {
 }
 
 #[test]
+fn late_unlock_or_lock_that_is_named_touches_no_other_grant() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let session = number(&mut client, "SESSION OPEN 60000").await;
+        let (lock, unlock) = (format!("LOCK job {session}"), format!("UNLOCK job {session}"));
+        let first = number(&mut client, &format!("{lock} IDEMPOTENT a")).await;
+        assert_eq!(client.run_inline(&format!("{unlock} IDEMPOTENT b\r\n{lock} IDEMPOTENT a")).await, "+OK $-1");
+        let second = number(&mut client, &lock).await;
+        assert!(
+            client
+                .run_inline(&format!("{unlock} IDEMPOTENT b\r\n{unlock} FENCE {first}"))
+                .await
+                .starts_with("+OK -NOTHELD")
+        );
+        assert_eq!(client.run_inline(&format!("{unlock} FENCE {second}")).await, "+OK");
+        assert!(client.run_inline(&format!("{unlock} FENCE")).await.starts_with("-ERR syntax"));
+    });
+}
+
+#[test]
+fn waiters_that_disconnect_hold_no_place_and_no_permit_and_never_block_a_free_lock() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let holder = number(&mut client, "SESSION OPEN 600000").await;
+        number(&mut client, &format!("LOCK job {holder}")).await;
+        let mut waiters = Vec::new();
+        for command in ["LOCK job _ WAIT 30000\r\nSET unguarded 1", "LOCK job _ WAIT 30000 KEEPPLACE"] {
+            let (session, mut waiter) =
+                (number(&mut client, "SESSION OPEN 600000").await, RespTestClient::connect(&port));
+            waiter.send(command.replace('_', &session.to_string()) + "\r\n").await;
+            waiters.push(waiter);
+        }
+        while waiters.len() < steadfast_codec::limits::KEY_WAITS_MAX {
+            let mut observer = RespTestClient::connect(&port);
+            observer.send("LOCKINFO vacant WAIT 30000\r\n").await;
+            waiters.push(observer);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(client.run_inline("LOCKINFO job").await.ends_with("waiter-count :2"));
+        assert!(client.run_inline("LOCKINFO vacant WAIT 500").await.contains("already waiting"));
+        number(&mut client, &format!("LOCK free {holder} WAIT 1000")).await;
+        drop(waiters);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(client.run_inline("LOCKINFO job\r\nEXISTS unguarded").await.ends_with("waiter-count :1 :0"));
+        assert!(client.run_inline("LOCKINFO vacant WAIT 500").await.ends_with("waiter-count :0"));
+    });
+}
+
+#[test]
+fn client_that_closes_its_side_of_the_connection_still_locks_and_unlocks() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        let session = number(&mut client, "SESSION OPEN 60000").await;
+        client.send(format!("LOCK job {session}\r\nUNLOCK job {session}\r\n")).await;
+        client.stream.shutdown().await.expect("it is open");
+        let mut replies = String::new();
+        client.stream.read_to_string(&mut replies).await.expect("it answers");
+        assert!(replies.starts_with(":1") && replies.ends_with("\r\n+OK\r\n"), "{replies}");
+    });
+}
+
+#[test]
+fn keys_skips_no_sequential_key() {
+    with_port(6, async |port| {
+        let (mut reader, mut made) = (RespTestClient::connect(&port), Vec::new());
+        // Enough for a walk over the shards to take several turns.
+        let padding: String = (0..6_000).map(|number| format!(" q/pad{number} 1")).collect();
+        let words: Vec<_> = ["MSET"].into_iter().chain(padding.split_whitespace()).collect();
+        assert_eq!(reader.run_encoded(&encode_command(&words)).await, "+OK\r\n");
+        let (is_done, mut listings) = (std::cell::Cell::new(false), Vec::new());
+        let write = async |_| {
+            let (mut writer, mut made) = (RespTestClient::connect(&port), Vec::new());
+            for _ in 0..10 {
+                made.push(writer.run_inline("SETSEQ q/ v").await);
+            }
+            is_done.set(true);
+            made
+        };
+        let read = async {
+            while !is_done.get() && listings.len() < 40 {
+                listings.push(reader.run_inline("KEYS q/[0-9]*").await);
+            }
+        };
+        made.extend(tokio::join!(futures_util::future::join_all((0..4).map(write)), read).0.concat());
+        made.sort();
+        assert!(listings.iter().any(|listing| listing != "*0"));
+        for listing in listings {
+            let keys = listing.split_once(' ').map_or("", |(_, keys)| keys);
+            assert!(made.join(" ").starts_with(keys), "{listing}");
+        }
+    });
+}
+
+#[test]
 fn transaction_may_be_ephemeral_and_idempotent_and_sequential_keys_ascend() {
     for shards in [1, 6] {
         with_port(shards, async |port| {

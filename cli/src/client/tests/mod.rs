@@ -17,6 +17,7 @@ use crate::exit::Exit;
 mod failover;
 mod fan_out;
 mod idempotency;
+mod lock;
 mod near;
 mod route;
 mod version_0_1;

@@ -10,12 +10,14 @@ use tokio::time::Instant;
 
 /// A gap between two heartbeats that is this much longer than their interval is a stall.
 const STALL_MIN: Duration = Duration::from_secs(2);
+/// One that is this much longer is a pause, which some clients do not wait out.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The time after a stall in which to find the new leaders.
 const RECOVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct StallDetector {
-    gap_max: Duration,
+    heartbeat: Duration,
     state: Mutex<StallState>,
 }
 
@@ -23,20 +25,32 @@ pub(crate) struct StallDetector {
 struct StallState {
     running_at: Option<Instant>,
     resumed_at: Option<Instant>,
+    pause_ended_at: Option<Instant>,
 }
 
 impl StallDetector {
     pub(super) fn new(heartbeat: Duration) -> Self {
-        Self { gap_max: heartbeat + STALL_MIN, state: Mutex::default() }
+        Self { heartbeat, state: Mutex::default() }
     }
 
     /// Notes that the process runs, and returns when its last stall ended. Called at least once per heartbeat.
     pub(crate) fn observe(&self) -> Option<Instant> {
         let (mut state, now) = (self.state.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        if state.running_at.replace(now).is_some_and(|before| before + self.gap_max < now) {
+        let late = state.running_at.replace(now).map_or(Duration::ZERO, |before| now - (before + self.heartbeat));
+        if PAUSE_MIN < late {
+            state.pause_ended_at = Some(now);
+        }
+        if STALL_MIN < late {
             state.resumed_at = Some(now);
         }
         state.resumed_at
+    }
+
+    /// Whether a request that is read now may have lain in its socket during a pause.
+    pub(crate) fn has_just_paused(&self) -> bool {
+        self.observe();
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.pause_ended_at.is_some_and(|at| at.elapsed() < RECOVERY)
     }
 
     /// Returns the deadline of a request, extended if the process has stalled since the request `started`.
@@ -53,6 +67,18 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_is_noticed_by_the_first_request_after_it_and_then_forgotten() {
+        let stalls = StallDetector::new(Duration::from_millis(100));
+        stalls.observe();
+        for (gap_ms, has_paused) in
+            [(600, false), (601, true)].into_iter().chain([(500, true); 5]).chain([(500, false)])
+        {
+            advance(Duration::from_millis(gap_ms)).await;
+            assert_eq!(stalls.has_just_paused(), has_paused);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_requests_from_before_a_stall_get_more_time() {

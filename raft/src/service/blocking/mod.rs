@@ -15,6 +15,6 @@ mod read;
 pub(crate) mod waiter;
 
 pub use call::{BlockingCall, WakeReason};
-pub use lock::LockWait;
+pub use lock::{LockRelease, LockWait, WaitEnd};
 pub use queues::{BlockedClientQueues, WaitQueueTicket};
 pub use read::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollRead, LongPollReadError};

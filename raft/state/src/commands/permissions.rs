@@ -7,7 +7,7 @@ use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
-use crate::entry::session::{LockRequest, SessionOperation};
+use crate::entry::session::{ClaimId, LockRequest, SessionOperation};
 use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
 impl CommandPermission {
@@ -73,10 +73,13 @@ impl UserRights {
             SessionOperation::Acquire { request: LockRequest { lock, .. }, .. }
             | SessionOperation::Release { lock, .. }
             | SessionOperation::StopWaiting { lock, .. }
+            | SessionOperation::Claim { claim: ClaimId { lock, .. }, .. }
             | SessionOperation::InspectClaim { lock, .. } => (CommandPermission::LOCK, lock),
             SessionOperation::InspectLock(lock) => (CommandPermission::LOCKINFO, lock),
             SessionOperation::Expire(_)
+            | SessionOperation::ExpireAfterTransfer(_)
             | SessionOperation::CloseExpired(_)
+            | SessionOperation::PruneKeys(_)
             | SessionOperation::SetKeys { .. }
             | SessionOperation::ListKeys(_)
             | SessionOperation::NextNumber => return Err(AccessDenied::Command("SESSION")),

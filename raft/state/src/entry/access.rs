@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use steadfast_codec::{Encode, layout};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserDirectory {
@@ -16,6 +16,8 @@ pub struct UserDirectory {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRecord {
+    /// A random number that tells it from deleted users of the same name. `None`: it was created before release 0.4.
+    pub id: Option<u64>,
     pub is_enabled: bool,
     pub roles: BTreeSet<String>,
     /// Its direct grants, from `ACL SETUSER`.
@@ -73,7 +75,20 @@ impl UserToken {
     }
 }
 
+/// Separates name and id in an identity. No name contains it.
+const ID_SEPARATOR: char = '#';
+
+/// Returns the name in a user's [identity](UserRecord::identity).
+pub(crate) fn name_of_identity(identity: &str) -> &str {
+    identity.split_once(ID_SEPARATOR).map_or(identity, |(name, _)| name)
+}
+
 impl UserRecord {
+    /// Returns what its sessions and idempotency records belong to: its name, with its id if it has one.
+    pub fn identity(&self, name: &str) -> String {
+        self.id.map_or_else(|| name.to_owned(), |id| format!("{name}{ID_SEPARATOR}{id:x}"))
+    }
+
     /// Whether the password or token of this hash logs it in.
     pub fn accepts_secret(&self, hash: &SecretHash, now_ms: u64) -> bool {
         let is_it = |token: &UserToken| token.hash == *hash && token.is_valid(now_ms);
@@ -82,6 +97,11 @@ impl UserRecord {
 }
 
 impl UserDirectory {
+    pub(crate) fn has_identity(&self, identity: &str) -> bool {
+        let name = name_of_identity(identity);
+        self.users.get(name).is_some_and(|user| user.identity(name) == identity)
+    }
+
     /// Returns a user's rights, from its roles and its direct grants.
     pub fn rights_of(&self, user: &UserRecord) -> UserRights {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
@@ -99,8 +119,27 @@ impl RolePermissions {
     }
 }
 
+/// Precedes the id of a user that has one. A user of 0.2 or 0.3 begins with a flag.
+const HAS_ID: u8 = 2;
+
+impl Encode for UserRecord {
+    fn put(&self, out: &mut impl ByteSink) {
+        self.id.iter().for_each(|id| (HAS_ID, id).put(out));
+        (self.is_enabled, &self.roles, &self.direct_grant).put(out);
+        (self.salt, &self.passwords, &self.tokens).put(out);
+    }
+}
+
+impl Decode for UserRecord {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let has_id = input.remaining_bytes().first() == Some(&HAS_ID);
+        let id = has_id.then(|| input.skip(1).and_then(|()| input.read())).transpose()?;
+        let ((is_enabled, roles, direct_grant), (salt, passwords, tokens)) = input.read()?;
+        Ok(Self { id, is_enabled, roles, direct_grant, salt, passwords, tokens })
+    }
+}
+
 layout!(struct UserDirectory { version, roles, users });
-layout!(struct UserRecord { is_enabled, roles, direct_grant, salt, passwords, tokens });
 layout!(struct UserToken { name, hash, expires_at_ms });
 layout!(struct SecretHash { 0 });
 layout!(struct RolePermissions { is_admin, read, write, watch, channels, commands });
@@ -123,6 +162,7 @@ mod tests {
             RolePermissions { read: vec!["a".into()], commands: vec!["+get".into()], ..RolePermissions::default() };
         let token = UserToken { name: "t".into(), hash: SecretHash([3; 32]), expires_at_ms: Some(9) };
         let user = UserRecord {
+            id: None,
             is_enabled: true,
             roles: ["r".into()].into(),
             direct_grant: Arc::new(RolePermissions { is_admin: true, ..RolePermissions::default() }),
@@ -160,6 +200,18 @@ mod tests {
                 assert_ne!(UserDirectory::get(&mut &damaged[..]), Ok(sample_users()));
             }
         }
+    }
+
+    /// Idempotency records are found by a hash of it.
+    #[test]
+    fn identity_is_the_name_unless_the_user_has_an_id() {
+        let mut users = sample_users();
+        assert!(users.has_identity("u") && !users.has_identity("u#2a"));
+        let before = users.users["u"].to_bytes();
+        users.users.get_mut("u").unwrap().id = Some(42);
+        assert!(users.has_identity("u#2a") && !users.has_identity("u"));
+        assert_eq!(users.users["u"].to_bytes(), [&b"\x02\0\0\0\0\0\0\0\x2a"[..], &before].concat());
+        assert_eq!(UserDirectory::from_bytes(users.to_bytes()), Ok(users));
     }
 
     #[test]

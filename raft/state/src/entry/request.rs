@@ -204,7 +204,16 @@ impl WriteRequest {
         if let SingleTxnOrBatchMode::Batch(options) = &self.mode { Some(options) } else { None }
     }
 
-    /// Returns them for a change.
+    pub fn as_session_command(&self) -> Option<&SessionCommand> {
+        if let [KeyCommand::Session(command)] = &self.commands[..] { Some(command) } else { None }
+    }
+
+    /// Returns the release that it names, whose rules its shard follows from then on.
+    pub(crate) fn release(&self) -> Option<ReleaseVersion> {
+        self.batch_options().map(|options| options.release).or_else(|| self.as_session_command()?.release)
+    }
+
+    /// Returns the options of a batch for a change.
     pub fn batch_options_mut(&mut self) -> Option<&mut BatchExecutionContext> {
         if let SingleTxnOrBatchMode::Batch(options) = &mut self.mode { Some(options) } else { None }
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LeaderTerm, Revision, TtlMs};
+use steadfast_codec::types::{Key, LeaderTerm, ReleaseVersion, Revision, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, LIST32, layout, limits};
 
 /// The hash tag of the slot whose shard keeps all sessions.
@@ -50,7 +50,9 @@ pub struct Fence {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionCommand {
-    /// The user whose sessions it may touch. `None`: anyone's.
+    /// From 0.4 on, a release that all nodes run. The shard follows its rules from this command on, as after a batch.
+    pub release: Option<ReleaseVersion>,
+    /// The [identity](super::access::UserRecord::identity) of the user whose sessions it may touch. `None`: anyone's.
     pub restricted_to: Option<String>,
     pub operation: SessionOperation,
 }
@@ -101,9 +103,37 @@ pub enum SessionOperation {
     ListKeys(SessionId),
     /// Takes a number for a sequential key.
     NextNumber,
+    /// Concerns one place in a queue, and no later one of its session. Since 0.4, as are the next.
+    Claim {
+        claim: ClaimId,
+        step: ClaimStep,
+    },
+    /// As `Expire`, from a leader to which the one before has handed over. That was no outage.
+    ExpireAfterTransfer(LeaderTerm),
+    /// Forgets the keys that a session has lost. Only a coordinator can run this.
+    PruneKeys(SessionId),
 }
 
-/// It belongs to its session for as long as it has this revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClaimId {
+    pub lock: LockName,
+    pub session: SessionId,
+    pub token: u64,
+}
+
+/// A claim counts the requests that have asked for it, since each of them may tell a client that it holds the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimStep {
+    Release,
+    /// Leaves the queue, unless the lock was granted meanwhile.
+    StopWaiting,
+    /// Counts one more request.
+    Rejoin,
+    /// Counts one fewer, whose client has left. With the last, the claim ends, even if it was granted.
+    Abandon,
+}
+
+/// A key that a session may own. One that names no owner, as in 0.3, is the session's while it has this revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EphemeralKey {
     pub key: Key,
@@ -139,7 +169,7 @@ pub struct SessionInfo {
     pub expires_in_ms: u64,
     /// The first of the locks that it holds or waits for. Only [`SessionOperation::Inspect`] lists them.
     pub locks: Vec<LockName>,
-    /// The same for its ephemeral keys, some of which may have been overwritten or deleted.
+    /// The same for its ephemeral keys, with those that it has lost since they were last pruned.
     pub keys: Vec<Key>,
 }
 
@@ -188,7 +218,11 @@ pub enum SessionError {
     TableFull,
     #[error("the lock is not held with this fencing token")]
     Fenced,
-    #[error("a session has {} ephemeral keys at most", limits::SESSION_KEYS_MAX)]
+    #[error(
+        "a session has {} ephemeral keys at most, of {} bytes each",
+        limits::SESSION_KEYS_MAX,
+        limits::KEY_BYTES_MAX
+    )]
     TooManyKeys,
     /// Clients never see this and the next.
     #[error("the session has ephemeral keys")]
@@ -199,11 +233,16 @@ pub enum SessionError {
 
 impl From<SessionOperation> for SessionCommand {
     fn from(operation: SessionOperation) -> Self {
-        Self { restricted_to: None, operation }
+        Self { release: None, restricted_to: None, operation }
     }
 }
 
 impl SessionOperation {
+    /// Whether a late repeat of it could touch another claim than the one that it was meant for.
+    pub fn takes_idempotency_key(&self) -> bool {
+        matches!(self, Self::Acquire { .. } | Self::Release { .. } | Self::Claim { step: ClaimStep::Release, .. })
+    }
+
     pub(crate) fn is_read_only(&self) -> bool {
         matches!(
             self,
@@ -215,6 +254,15 @@ impl SessionOperation {
 impl SessionResult {
     pub(crate) fn approx_bytes(&self) -> usize {
         self.encoded_len()
+    }
+}
+
+impl ClaimState {
+    pub fn token(self) -> Option<u64> {
+        match self {
+            Self::NotQueued => None,
+            Self::Waiting { token } | Self::Granted { token } => Some(token),
+        }
     }
 }
 
@@ -265,9 +313,26 @@ impl Decode for LockName {
     }
 }
 
+/// Precedes the release of a command that names one. A command of 0.3 begins with the flag of an option.
+const NAMES_RELEASE: u8 = 2;
+
+impl Encode for SessionCommand {
+    fn put(&self, out: &mut impl ByteSink) {
+        self.release.iter().for_each(|release| (NAMES_RELEASE, release).put(out));
+        (&self.restricted_to, &self.operation).put(out);
+    }
+}
+
+impl Decode for SessionCommand {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let names_release = input.remaining_bytes().first() == Some(&NAMES_RELEASE);
+        let release = names_release.then(|| input.skip(1).and_then(|()| input.read())).transpose()?;
+        Ok(Self { release, restricted_to: input.read()?, operation: input.read()? })
+    }
+}
+
 layout!(struct SessionId { 0 });
 layout!(struct Fence { lock, token });
-layout!(struct SessionCommand { restricted_to, operation });
 layout!(enum SessionOperation, "session operation" {
     1 => Open { ttl, user },
     2 => KeepAlive(session),
@@ -284,7 +349,12 @@ layout!(enum SessionOperation, "session operation" {
     13 => SetKeys { session, keys: LIST32 },
     14 => ListKeys(session),
     15 => NextNumber,
+    16 => Claim { claim, step },
+    17 => ExpireAfterTransfer(term),
+    18 => PruneKeys(session),
 });
+layout!(struct ClaimId { lock, session, token });
+layout!(enum ClaimStep, "step of a claim" { 1 => Release, 2 => StopWaiting, 3 => Rejoin, 4 => Abandon });
 layout!(struct EphemeralKey { key, revision });
 layout!(struct LockRequest { lock, session, permits, value });
 layout!(enum SessionResult, "session result" {

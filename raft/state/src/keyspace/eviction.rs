@@ -13,10 +13,10 @@
 //! state, so replicas choose the same keys. It picks by rank, which does not depend on the tree's shape: a replica
 //! restored from a snapshot has a different one.
 //!
-//! An entry never evicts what it wrote itself, nor a locked key.
+//! An entry never evicts what it wrote itself, nor a locked or an ephemeral key.
 //!
-//! Namespaces over their quota evict first, each among its own keys. Where namespaces narrow the choice, only evictable
-//! keys are sampled, however few they are, and `ttl` takes the next to expire in the sample.
+//! Namespaces over their quota evict first, each among its own keys. Where namespaces or ephemeral keys narrow the
+//! choice, only evictable keys are sampled, however few they are, and `ttl` takes the next to expire in the sample.
 
 use std::sync::Arc;
 
@@ -24,6 +24,7 @@ use steadfast_codec::types::{Key, Revision};
 
 use super::access_stats::{EvictionAccessStats, key_hash};
 use super::event::KeyEffect;
+use super::namespaces::EvictableKeyRange;
 use super::{AppliedKeyChanges, Keyspace, accounted_bytes};
 use crate::context::SeededRng;
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionLimitsAndReads, EvictionPolicy};
@@ -107,12 +108,9 @@ impl Keyspace {
         if self.namespaces.any_exempts_keys_from_policy(policy) {
             return self.namespaces.eviction_candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
         }
-        match policy.scope() {
-            EvictableKeyClass::Nothing => 0,
-            EvictableKeyClass::Expiring => self.expiring_bytes,
-            // If this shard has too little, the others are sure to make room.
-            EvictableKeyClass::All => u64::MAX,
-        }
+        // If this shard has too little, the others are sure to make room.
+        let is_unlimited = policy.scope() == EvictableKeyClass::All && self.totals.ephemeral_keys == 0;
+        if is_unlimited { u64::MAX } else { self.totals.in_scope(policy.scope()).bytes }
     }
 
     /// Returns some of the keys that the cluster's `policy` may evict.
@@ -126,7 +124,7 @@ impl Keyspace {
         self.advance_time_and_expire_keys(self.now, goal.keys_max, changes);
         // All evictions are one mutation, so a client that saw a key evicted never sees it on a stale replica.
         let revision = Revision(self.applied.0 + 1);
-        let evicted = if order == EvictionAlgorithm::Ttl && !self.namespaces_restrict_victims(goal) {
+        let evicted = if order == EvictionAlgorithm::Ttl && !self.is_choice_narrowed(goal) {
             self.evict_next_to_expire(goal, before, changes)
         } else if order == EvictionAlgorithm::S3Fifo {
             let small = self.evict_from_small_queue(goal, before, changes);
@@ -142,11 +140,13 @@ impl Keyspace {
     }
 
     fn exceeds_target(&self, goal: &EvictionTarget) -> bool {
-        goal.bytes_max < goal.namespace.map_or(self.bytes, |it| self.namespaces.usage(it).bytes)
+        goal.bytes_max < goal.namespace.map_or(self.bytes(), |it| self.namespaces.usage(it).bytes)
     }
 
-    fn namespaces_restrict_victims(&self, goal: &EvictionTarget) -> bool {
-        goal.namespace.is_some() || self.namespaces.any_exempts_keys_from_policy(goal.policy)
+    fn is_choice_narrowed(&self, goal: &EvictionTarget) -> bool {
+        goal.namespace.is_some()
+            || self.namespaces.any_exempts_keys_from_policy(goal.policy)
+            || self.totals.has_ephemeral_keys_in(goal.policy.scope())
     }
 
     /// Whether a key is unlocked, and was last written when the shard had the revision `before` or earlier.
@@ -170,7 +170,7 @@ impl Keyspace {
     ) -> u64 {
         let (mut going, mut bytes) = (Vec::new(), 0);
         for due in self.deadlines.iter().take(goal.keys_max as usize) {
-            if self.bytes - bytes <= goal.bytes_max {
+            if self.bytes() - bytes <= goal.bytes_max {
                 break;
             }
             let stored = self.stored_key_for_deadline_entry(due);
@@ -247,7 +247,7 @@ impl Keyspace {
 
     /// Returns a sample of the keys that existed `before`, best victims first.
     fn sample_victims(&self, goal: &EvictionTarget, before: Revision, rng: &mut SeededRng) -> Vec<StoredKeyValue> {
-        let (seed, is_narrowed) = (rng.next_u64(), self.namespaces_restrict_victims(goal));
+        let (seed, is_narrowed) = (rng.next_u64(), self.is_choice_narrowed(goal));
         let sample = self.sample_for_target(goal, rng);
         let older = sample.into_iter().filter(|stored| self.is_settled(stored, before));
         let mut drawn: Vec<_> = older.map(|stored| (self.eviction_rank(goal, stored, seed), stored)).collect();
@@ -264,8 +264,8 @@ impl Keyspace {
     }
 
     fn sample_for_target(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
-        if self.namespaces_restrict_victims(goal) {
-            self.sample_within_namespaces(goal, rng)
+        if self.is_choice_narrowed(goal) {
+            self.sample_narrowed(goal, rng)
         } else {
             self.sample_by_policy(goal.policy, rng)
         }
@@ -294,9 +294,14 @@ impl Keyspace {
         sample
     }
 
-    /// Returns a sample of the keys that namespaces leave to choose from.
-    fn sample_within_namespaces(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
-        let segments = self.namespaces.eviction_candidates(goal.policy, goal.namespace);
+    /// Returns a sample of the keys that namespaces and sessions leave to choose from.
+    fn sample_narrowed(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
+        let segments = if self.namespaces.is_empty() {
+            let scope = goal.policy.scope();
+            vec![EvictableKeyRange { scope, start: 0, usage: self.totals.in_scope(scope) }]
+        } else {
+            self.namespaces.eviction_candidates(goal.policy, goal.namespace)
+        };
         let keys: usize = segments.iter().map(|it| it.usage.keys).sum();
         if keys == 0 {
             return Vec::new();
@@ -306,7 +311,7 @@ impl Keyspace {
             let mut place = rng.next_below(keys);
             for segment in &segments {
                 if place < segment.usage.keys {
-                    let next = self.stored.iter_from_nth(segment.scope, segment.start + place);
+                    let next = self.stored.iter_from_nth(Some(segment.scope), segment.start + place);
                     let in_scope = next.take(VISITS_PER_POSITION).filter(|it| it.is_in_scope(segment.scope));
                     sample.extend(in_scope.take(KEYS_PER_POSITION.min(segment.usage.keys - place)));
                     break;

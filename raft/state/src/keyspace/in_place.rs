@@ -22,16 +22,14 @@ impl Keyspace {
         // First, since the index shares a string's allocation.
         if replaced.is_some() {
             self.deadlines.remove_present(&DeadlineOrder::sort_key(stored));
-            self.expiring_bytes -= before.bytes;
         }
         stored.set_deadline(deadline, revision);
         if deadline.is_some() {
             self.deadlines.insert(stored.to_deadline_index_entry());
-            self.expiring_bytes += before.bytes;
         }
         let after = KeyTotals::for_key(stored);
         self.stored.update_usage(key.sort_key(), before, after);
-        self.namespaces.update_usage(key.sort_key(), |usage| usage + after - before);
+        self.update_totals(key.sort_key(), before, after);
         replaced
     }
 }
@@ -47,11 +45,12 @@ impl KeyspaceWriteView<'_> {
         self.change_deadline(key, deadline, true);
     }
 
-    /// Replaces the metadata of a string. It keeps its revision, since its value does not change.
+    /// Replaces the metadata of a string. It keeps its revision and its owner, since its value does not change.
     pub(crate) fn set_metadata(&mut self, key: &Key, metadata: ValueMetadata) {
         if let Some(string) = self.get(key).and_then(StoredKeyValue::as_string) {
             let value = string.value().with_metadata(metadata);
             let stored = StoredKeyValue::new(key, &value, string.revision(), string.deadline());
+            let stored = stored.with_owner(self.get(key).and_then(StoredKeyValue::owner));
             self.mark_changed(key);
             self.store_and_emit_event(key, stored);
         }

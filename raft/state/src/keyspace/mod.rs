@@ -9,10 +9,10 @@
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
 //! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (decision 4).
 //!    The revision of a key is that count right after its last change, except memcached's `touch` and claim.
-//! 4. `bytes` is the sum over all stored keys of what [`accounted_bytes`] returns.
+//! 4. `totals` is the sum over all stored keys of what [`KeyTotals::for_key`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
-//! 6. No collection is empty except a lease, and `collections` counts them.
-//! 7. `expiring_bytes` is the share of `bytes` in keys with a deadline.
+//! 6. No collection is empty except a lease.
+//! 7. A key that has an [owner](owners) is never evicted.
 //! 8. `field_deadlines` holds one item for each hash with expiring fields: their earliest deadline.
 //! 9. A missing key may have a lease: the right to store it, conditional on the lease's revision. Any write or delete
 //!    of the key ends the lease.
@@ -28,6 +28,7 @@ use self::stored::{CollectionDowncast, FromStoredValue, StoredCollection, Stored
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
 use self::usage::KeyTotals;
 use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededRng};
+use crate::entry::session::SessionId;
 use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::idempotency::IdempotencyTable;
@@ -43,6 +44,7 @@ mod eviction;
 mod in_place;
 mod locks;
 pub mod namespaces;
+mod owners;
 mod prefix;
 pub mod quota;
 pub mod removals;
@@ -109,9 +111,7 @@ pub struct Keyspace {
     deadlines: KeyTree<DeadlineOrder>,
     /// Hashes with expiring fields, by earliest field deadline.
     field_deadlines: KeyTree<DeadlineOrder>,
-    collections: usize,
-    bytes: u64,
-    expiring_bytes: u64,
+    totals: KeyTotals,
     now: LogTime,
     applied: Revision,
     /// Key usage counts. Empty unless a policy needs them.
@@ -124,6 +124,8 @@ pub struct Keyspace {
     /// See [`locks`].
     prepared: Option<Arc<PartHeader>>,
     is_replaying: bool,
+    /// See [`owners`].
+    is_writing_for_session: bool,
     /// Empty except in one shard.
     pub(crate) sessions: SessionTable,
     pub(crate) idempotency: IdempotencyTable,
@@ -205,12 +207,7 @@ impl Keyspace {
 
     /// Returns the accounted bytes of all keys, including expired ones not yet removed.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the accounted bytes of keys with a deadline.
-    pub(crate) fn expiring_bytes(&self) -> u64 {
-        self.expiring_bytes
+        self.totals.bytes
     }
 
     pub fn access_stats(&self) -> &EvictionAccessStats {
@@ -224,7 +221,7 @@ impl Keyspace {
 
     /// Whether any key holds a value other than a string.
     pub(crate) fn has_collections(&self) -> bool {
-        0 < self.collections
+        0 < self.totals.collections
     }
 
     pub fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
@@ -332,14 +329,15 @@ impl Keyspace {
         {
             let (key, now) = (due.to_key(), self.now);
             let stored = self.stored.get(key.sort_key()).expect("the index holds what is stored");
-            let mut revision = stored.revision();
+            let (mut revision, owner) = (stored.revision(), stored.owner());
             if ReleaseVersion::V0_3 <= self.release {
                 // The key stays and its content changes: `WATCH` and ETags must tell.
                 revision = Revision(self.applied.0 + 1);
                 self.applied = revision;
             }
-            let ended = self
-                .update_collection_in_place(&key, revision, |hash: &mut Hash| Ok(hash.remove_expired(now, count_max)));
+            let ended = self.update_collection_in_place(&key, revision, owner, |hash: &mut Hash| {
+                Ok(hash.remove_expired(now, count_max))
+            });
             let (count, outcome) = ended.expect("only hashes have fields");
             count_max -= count;
             let effect = if matches!(outcome, UpdateOutcome::Empty) {
@@ -377,14 +375,10 @@ impl Keyspace {
 
     /// Stores it, and returns what was stored under its key before.
     pub(crate) fn store(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
-        let bytes = accounted_bytes(&stored);
-        self.bytes += bytes;
-        self.namespaces.update_usage(stored.sort_key(), |usage| usage + KeyTotals::for_key(&stored));
-        self.collections += usize::from(stored.as_collection().is_some());
+        self.update_totals(stored.sort_key(), KeyTotals::default(), KeyTotals::for_key(&stored));
         let due = stored.deadline().is_some().then(|| stored.to_deadline_index_entry());
         let field_due =
             stored.first_field_deadline().map(|end| StoredKeyValue::field_deadline_entry(stored.sort_key(), end));
-        self.expiring_bytes += if due.is_some() { bytes } else { 0 };
         let replaced = self.stored.insert(stored);
         if let Some(replaced) = &replaced {
             self.drop_accounting_and_deadlines(replaced);
@@ -409,33 +403,27 @@ impl Keyspace {
         Some(removed)
     }
 
-    /// Updates an existing collection in place. Returns the result and the outcome.
+    /// Updates an existing collection in place. If that changes it, it gets this revision and owner.
     fn update_collection_in_place<T: CollectionDowncast, R>(
         &mut self,
         key: &Key,
         revision: Revision,
+        owner: Option<SessionId>,
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
     ) -> Result<(R, UpdateOutcome), Failure> {
-        let Some(StoredKeyValue::Collection(collected)) = self.stored.get_mut(key.sort_key()) else {
-            return Err(WRONG_TYPE);
-        };
-        let StoredCollection { collection, revision: last, deadline, .. } = Arc::make_mut(collected);
-        let (before, end_before) = (collection.accounted_bytes(), collection.first_field_deadline());
+        let stored = self.stored.get_mut(key.sort_key()).ok_or(WRONG_TYPE)?;
+        let (before, end_before) = (KeyTotals::for_key(stored), stored.first_field_deadline());
+        let StoredKeyValue::Collection(collected) = stored else { return Err(WRONG_TYPE) };
+        let StoredCollection { collection, revision: last, owner: last_owner, .. } = Arc::make_mut(collected);
         let reply = update(T::from_collection_mut(collection).ok_or(WRONG_TYPE)?)?;
         if !collection.take_dirty_flag() {
             return Ok((reply, UpdateOutcome::Unchanged));
         }
-        *last = revision;
-        let after = collection.accounted_bytes();
-        self.bytes = self.bytes + after - before;
-        if deadline.is_some() {
-            self.expiring_bytes = self.expiring_bytes + after - before;
-        }
+        (*last, *last_owner) = (revision, owner.map(Box::new));
         let outcome = if collection.is_empty() { UpdateOutcome::Empty } else { UpdateOutcome::Changed };
-        let end = collection.first_field_deadline();
-        let [before, after] = [before, after].map(|bytes| KeyTotals::for_key_size(bytes, deadline.is_some()));
+        let (after, end) = (KeyTotals::for_key(stored), stored.first_field_deadline());
         self.stored.update_usage(key.sort_key(), before, after);
-        self.namespaces.update_usage(key.sort_key(), |usage| usage + after - before);
+        self.update_totals(key.sort_key(), before, after);
         if end != end_before {
             let due = |end| StoredKeyValue::field_deadline_entry(key.sort_key(), end);
             if let Some(before) = end_before.map(due) {
@@ -448,14 +436,16 @@ impl Keyspace {
         Ok((reply, outcome))
     }
 
+    /// Corrects the totals of the shard and of a key's namespace.
+    fn update_totals(&mut self, sort_key: &[u8], before: KeyTotals, after: KeyTotals) {
+        self.totals = self.totals + after - before;
+        self.namespaces.update_usage(sort_key, |usage| usage + after - before);
+    }
+
     /// Drops a removed value from the index and the totals.
     fn drop_accounting_and_deadlines(&mut self, gone: &StoredKeyValue) {
-        let bytes = accounted_bytes(gone);
-        self.bytes -= bytes;
-        self.namespaces.update_usage(gone.sort_key(), |usage| usage - KeyTotals::for_key(gone));
-        self.collections -= usize::from(gone.as_collection().is_some());
+        self.update_totals(gone.sort_key(), KeyTotals::for_key(gone), KeyTotals::default());
         if gone.deadline().is_some() {
-            self.expiring_bytes -= bytes;
             self.deadlines.remove_present(&DeadlineOrder::sort_key(gone));
         }
         if let Some(end) = gone.first_field_deadline() {
@@ -617,7 +607,7 @@ impl KeyspaceWriteView<'_> {
             return Ok(reply);
         }
         let revision = self.revision_for_this_write();
-        let (reply, outcome) = self.keyspace.update_collection_in_place(key, revision, update)?;
+        let (reply, outcome) = self.keyspace.update_collection_in_place(key, revision, None, update)?;
         match outcome {
             UpdateOutcome::Unchanged => {}
             UpdateOutcome::Changed => {

@@ -212,9 +212,11 @@ impl Keyspace {
 }
 
 impl KeyspaceWriteView<'_> {
-    /// Returns the default deadline of `key`'s namespace, for values that are set without one.
+    /// Returns the default deadline of `key`'s namespace, for values that are set without one. An ephemeral key has none:
+    /// its session decides how long it lives.
     pub(crate) fn default_deadline(&self, key: &Key) -> Option<LogTime> {
-        self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl.map(|ttl| self.deadline_after(ttl))
+        let ttl = self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl;
+        ttl.filter(|_| !self.keyspace.is_writing_for_session).map(|ttl| self.deadline_after(ttl))
     }
 
     /// Returns `deadline`, or else the default. A key that exists without a deadline gets none by being modified.

@@ -7,7 +7,6 @@ use steadfast_codec::types::{Database, Key, ReleaseVersion};
 use super::removals::RemovedKeyTable;
 use super::usage::KeyTotals;
 use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
-use crate::entry::eviction::EvictableKeyClass;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::KeyTree;
 
@@ -35,17 +34,14 @@ impl Keyspace {
         let (before, range) = (self.stored.root.usage(), db.sort_key_range(prefix));
         self.stored.remove_range(&range.start, Some(&range.end));
         let removed = before - self.stored.root.usage();
-        let expiring = removed.in_scope(EvictableKeyClass::Expiring);
-        self.bytes -= removed.bytes;
-        self.expiring_bytes -= expiring.bytes;
-        self.collections -= removed.collections;
+        self.totals = self.totals - removed;
         let stays = |due: &StoredKeyValue| due.db() != db || !due.key().starts_with(prefix);
-        if expiring.keys == self.deadlines.len() {
+        if removed.expiring_keys == self.deadlines.len() {
             self.deadlines = KeyTree::default();
-        } else if 0 < expiring.keys {
+        } else if 0 < removed.expiring_keys {
             self.deadlines.retain(&stays);
         }
-        if self.collections == 0 {
+        if self.totals.collections == 0 {
             self.field_deadlines = KeyTree::default();
         } else if 0 < removed.collections {
             self.field_deadlines.retain(&stays);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key, LogTime, Revision, Value, ValueMetadata};
 
+use crate::entry::session::SessionId;
 use crate::values::bloom::Bloom;
 use crate::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
 use crate::values::hash::Hash;
@@ -30,11 +31,11 @@ const _: () = assert!(size_of::<StoredKeyValue>() == 16);
 ///
 /// ```text
 ///   0      2          10
-///   | head | revision | deadline | metadata | key | value |
+///   | head | revision | deadline | metadata | owner | key | value |
 /// ```
 ///
-/// `key` is the sort key. `head` has its length (see also [`LONG_KEY`]), and says whether there is a [deadline](HAS_DEADLINE)
-/// and [metadata](HAS_METADATA). One allocation instead of three, and 16
+/// `key` is the sort key. `head` has its length (see also [`LONG_KEY`]), and says whether there is a [deadline](HAS_DEADLINE),
+/// [metadata](HAS_METADATA) and an [owner](HAS_OWNER). One allocation instead of three, and 16
 /// bytes to point to it instead of 88, is what makes many small keys fit.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredString(pub(crate) Arc<[u8]>);
@@ -45,6 +46,8 @@ pub struct StoredCollection {
     pub(crate) revision: Revision,
     pub(crate) deadline: Option<LogTime>,
     pub(crate) collection: Collection,
+    /// Boxed, because few have one.
+    pub(super) owner: Option<Box<SessionId>>,
 }
 
 impl StoredCollection {
@@ -98,7 +101,13 @@ collections! { Hash List Set SortedSet Stream Bloom }
 impl StoredKeyValue {
     /// Copies a key and plain bytes into one allocation.
     pub(crate) fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
-        Self::String(StoredString::new(key.sort_key(), value.as_bytes(), value.metadata(), revision, deadline))
+        Self::String(StoredString::new(
+            key.sort_key(),
+            value.as_bytes(),
+            value.metadata(),
+            revision,
+            Lifetime::until(deadline),
+        ))
     }
 
     pub(crate) fn from_collection(
@@ -110,7 +119,7 @@ impl StoredKeyValue {
         // Track changes from here on, also for a collection loaded from a snapshot.
         collection.take_dirty_flag();
         let sort_key = key.sort_key().into();
-        Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection }))
+        Self::Collection(Arc::new(StoredCollection { sort_key, revision, deadline, collection, owner: None }))
     }
 
     /// Returns a lease on a key that does not exist: a collection without items, which no key holds.
@@ -137,7 +146,13 @@ impl StoredKeyValue {
     }
 
     fn placeholder(sort_key: &[u8], deadline: Option<LogTime>) -> Self {
-        Self::String(StoredString::new(sort_key, &[], ValueMetadata::default(), Revision::default(), deadline))
+        Self::String(StoredString::new(
+            sort_key,
+            &[],
+            ValueMetadata::default(),
+            Revision::default(),
+            Lifetime::until(deadline),
+        ))
     }
 
     pub(crate) fn first_field_deadline(&self) -> Option<LogTime> {
@@ -226,23 +241,41 @@ impl StoredKeyValue {
         }
     }
 
-    /// Changes its deadline. A string is copied if it is shared, or gains or loses the field.
+    /// Returns the session that it ends with. Release 0.3 named none: only the table of sessions knows its keys.
+    pub fn owner(&self) -> Option<SessionId> {
+        match self {
+            Self::String(plain) => plain.owner(),
+            Self::Collection(collected) => collected.owner.as_deref().copied(),
+        }
+    }
+
+    pub(crate) fn with_owner(mut self, owner: Option<SessionId>) -> Self {
+        match &mut self {
+            Self::String(plain) if plain.owner() == owner => {}
+            Self::String(plain) => *plain = plain.copy_with(plain.revision(), plain.deadline(), owner),
+            Self::Collection(collected) => Arc::make_mut(collected).owner = owner.map(Box::new),
+        }
+        self
+    }
+
+    /// Changes its deadline; with a new revision it loses its owner. A string is copied if it is shared, or gains or
+    /// loses a field.
     pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>, revision: Revision) {
+        let owner = self.owner().filter(|_| revision == self.revision());
         match self {
             Self::Collection(collected) => {
                 let collected = Arc::make_mut(collected);
-                (collected.deadline, collected.revision) = (deadline, revision);
+                (collected.deadline, collected.revision, collected.owner) = (deadline, revision, owner.map(Box::new));
             }
-            Self::String(plain) => match (deadline.filter(|_| plain.has_deadline()), Arc::get_mut(&mut plain.0)) {
-                (Some(deadline), Some(bytes)) => {
-                    bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
-                    bytes[FIXED_BYTES..][..DEADLINE_BYTES].copy_from_slice(&deadline.0.to_be_bytes());
+            Self::String(plain) => {
+                match (deadline.filter(|_| plain.has_deadline() && !plain.has_owner()), Arc::get_mut(&mut plain.0)) {
+                    (Some(deadline), Some(bytes)) => {
+                        bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
+                        bytes[FIXED_BYTES..][..DEADLINE_BYTES].copy_from_slice(&deadline.0.to_be_bytes());
+                    }
+                    _ => *plain = plain.copy_with(revision, deadline, owner),
                 }
-                _ => {
-                    *plain =
-                        StoredString::new(plain.sort_key(), plain.value_bytes(), plain.metadata(), revision, deadline)
-                }
-            },
+            }
         }
     }
 
@@ -265,18 +298,40 @@ impl StoredKeyValue {
 const HAS_DEADLINE: u16 = 1 << 15;
 /// In the head: the value has metadata other than the default.
 const HAS_METADATA: u16 = 1 << 14;
+/// In the head: the key belongs to a session.
+const HAS_OWNER: u16 = 1 << 13;
 /// In the head, in place of a length that does not fit: a `u64` in front of the key has it.
-const LONG_KEY: u16 = HAS_METADATA - 1;
+const LONG_KEY: u16 = HAS_OWNER - 1;
 const REVISION_AT: usize = 2;
 /// Bytes in front of the deadline or the key.
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
 const METADATA_BYTES: usize = 6;
+const OWNER_BYTES: usize = 8;
+
+/// What ends a key besides a write.
+struct Lifetime {
+    deadline: Option<LogTime>,
+    owner: Option<SessionId>,
+}
+
+impl Lifetime {
+    fn until(deadline: Option<LogTime>) -> Self {
+        Self { deadline, owner: None }
+    }
+}
 
 impl StoredString {
-    fn new(key: &[u8], value: &[u8], metadata: ValueMetadata, revision: Revision, deadline: Option<LogTime>) -> Self {
-        let flag =
-            if deadline.is_some() { HAS_DEADLINE } else { 0 } | if metadata.is_default() { 0 } else { HAS_METADATA };
+    fn new(
+        key: &[u8],
+        value: &[u8],
+        metadata: ValueMetadata,
+        revision: Revision,
+        Lifetime { deadline, owner }: Lifetime,
+    ) -> Self {
+        let flag = if deadline.is_some() { HAS_DEADLINE } else { 0 }
+            | if metadata.is_default() { 0 } else { HAS_METADATA }
+            | if owner.is_some() { HAS_OWNER } else { 0 };
         let [a, b, c, d] = metadata.flags.to_be_bytes();
         let packed: [u8; METADATA_BYTES] = [a, b, c, d, metadata.is_stale.into(), metadata.is_claimed.into()];
         let metadata = if metadata.is_default() { &[] } else { &packed[..] };
@@ -285,7 +340,10 @@ impl StoredString {
         let long_len = if short_len == LONG_KEY { &long_len[..] } else { &[] };
         let deadline = deadline.map(|deadline| deadline.0.to_be_bytes());
         let deadline = deadline.as_ref().map_or(&[][..], <[u8; DEADLINE_BYTES]>::as_slice);
-        let parts = [&head.to_be_bytes()[..], &revision.0.to_be_bytes(), deadline, metadata, long_len, key, value];
+        let owner = owner.map(|owner| owner.0.to_be_bytes());
+        let owner = owner.as_ref().map_or(&[][..], <[u8; OWNER_BYTES]>::as_slice);
+        let parts =
+            [&head.to_be_bytes()[..], &revision.0.to_be_bytes(), deadline, metadata, owner, long_len, key, value];
         let len = parts.iter().map(|part| part.len()).sum();
         let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
         let mut rest = Arc::get_mut(&mut bytes).expect("nobody else has it yet");
@@ -297,11 +355,18 @@ impl StoredString {
         Self(bytes)
     }
 
-    /// Replaces its value with one of the same length and metadata, unless it has a deadline or is shared. Returns
-    /// whether it did.
+    fn copy_with(&self, revision: Revision, deadline: Option<LogTime>, owner: Option<SessionId>) -> Self {
+        Self::new(self.sort_key(), self.value_bytes(), self.metadata(), revision, Lifetime { deadline, owner })
+    }
+
+    /// Replaces its value with one of the same length and metadata, unless it has a deadline or an owner, or is shared.
+    /// Returns whether it did.
     pub(super) fn try_overwrite(&mut self, value: &Value, revision: Revision) -> bool {
         let (start, metadata, value) = (self.key_range().end, value.metadata(), value.as_bytes());
-        let fits = !self.has_deadline() && self.0.len() == start + value.len() && self.metadata() == metadata;
+        let fits = !self.has_deadline()
+            && !self.has_owner()
+            && self.0.len() == start + value.len()
+            && self.metadata() == metadata;
         let Some(bytes) = Arc::get_mut(&mut self.0).filter(|_| fits) else { return false };
         bytes[REVISION_AT..FIXED_BYTES].copy_from_slice(&revision.0.to_be_bytes());
         bytes[start..].copy_from_slice(value);
@@ -331,6 +396,10 @@ impl StoredString {
         self.has_deadline().then(|| LogTime(self.read_u64_at(FIXED_BYTES)))
     }
 
+    fn owner(&self) -> Option<SessionId> {
+        self.has_owner().then(|| SessionId(self.read_u64_at(self.owner_at())))
+    }
+
     fn sort_key(&self) -> &[u8] {
         &self.0[self.key_range()]
     }
@@ -351,12 +420,20 @@ impl StoredString {
         self.header() & HAS_METADATA != 0
     }
 
+    fn has_owner(&self) -> bool {
+        self.header() & HAS_OWNER != 0
+    }
+
     fn metadata_at(&self) -> usize {
         FIXED_BYTES + DEADLINE_BYTES * usize::from(self.has_deadline())
     }
 
+    fn owner_at(&self) -> usize {
+        self.metadata_at() + METADATA_BYTES * usize::from(self.has_metadata())
+    }
+
     fn key_range(&self) -> Range<usize> {
-        let start = self.metadata_at() + METADATA_BYTES * usize::from(self.has_metadata());
+        let start = self.owner_at() + OWNER_BYTES * usize::from(self.has_owner());
         let (start, len) = match self.header() & LONG_KEY {
             LONG_KEY => (start + size_of::<u64>(), usize::try_from(self.read_u64_at(start)).expect("it was a length")),
             len => (start, len.into()),
@@ -377,6 +454,7 @@ impl fmt::Debug for StoredString {
             .field("value", &self.value())
             .field("revision", &self.revision())
             .field("deadline", &self.deadline())
+            .field("owner", &self.owner())
             .finish()
     }
 }

@@ -13,7 +13,7 @@ impl Keyspace {
         command: &SessionCommand,
         changes: &mut AppliedKeyChanges,
     ) -> Result<SessionResult, SessionError> {
-        let result = self.sessions.run(command, self.now, &mut changes.wakeups)?;
+        let result = self.sessions.run(command, self.now, self.release, &mut changes.wakeups)?;
         self.applied.0 += u64::from(!command.operation.is_read_only());
         Ok(result)
     }

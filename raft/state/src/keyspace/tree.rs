@@ -282,25 +282,26 @@ impl<O: TreeOrder> KeyTree<O> {
     /// Returns all but the first `skipped`, ascending. Unlike [`KeyTree::pick_random`] it depends on what is stored
     /// alone, not on the tree's history.
     pub(crate) fn iter_skipping(&self, skipped: usize) -> KeyTreeIter<'_> {
-        self.iter_from_nth(EvictableKeyClass::All, skipped)
+        self.iter_from_nth(None, skipped)
     }
 
-    /// Iterates over all items, starting at the one with index `skipped` among those in `scope`.
-    pub(crate) fn iter_from_nth(&self, scope: EvictableKeyClass, mut skipped: usize) -> KeyTreeIter<'_> {
+    /// Iterates over all items, starting at the one with index `skipped` among those in `scope`, if there is one.
+    pub(crate) fn iter_from_nth(&self, scope: Option<EvictableKeyClass>, mut skipped: usize) -> KeyTreeIter<'_> {
+        let keys_of = |child: &KeyTreeChild| scope.map_or(child.usage, |scope| child.usage.in_scope(scope)).keys;
         let (mut path, mut node) = (Vec::new(), &self.root);
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => {
                     let mut at = 0;
-                    while at + 1 < children.len() && children[at].usage.in_scope(scope).keys <= skipped {
-                        skipped -= children[at].usage.in_scope(scope).keys;
+                    while at + 1 < children.len() && keys_of(&children[at]) <= skipped {
+                        skipped -= keys_of(&children[at]);
                         at += 1;
                     }
                     path.push(children[at + 1..].iter());
                     node = &children[at].node;
                 }
                 KeyTreeNode::Leaf(KeyTreeLeaf { items, .. }) => {
-                    if scope != EvictableKeyClass::All {
+                    if let Some(scope) = scope {
                         let mut in_scope = (0..items.len()).filter(|at| items[*at].is_in_scope(scope));
                         skipped = in_scope.nth(skipped).unwrap_or(items.len());
                     }

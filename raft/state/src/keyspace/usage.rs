@@ -16,38 +16,57 @@ pub struct KeyTotals {
     pub collections: usize,
     /// How many have a deadline.
     pub expiring_keys: usize,
-    expiring_bytes: u64,
+    /// How many have a deadline and are not ephemeral.
+    volatile_keys: usize,
+    volatile_bytes: u64,
+    /// How many belong to a session.
+    pub ephemeral_keys: usize,
+    ephemeral_bytes: u64,
 }
 
 impl KeyTotals {
     pub fn for_key(stored: &StoredKeyValue) -> Self {
-        let collections = stored.as_collection().is_some().into();
-        Self { collections, ..Self::for_key_size(accounted_bytes(stored), stored.deadline().is_some()) }
-    }
-
-    pub(crate) fn for_key_size(bytes: u64, expires: bool) -> Self {
+        let (bytes, expires, is_ephemeral) =
+            (accounted_bytes(stored), stored.deadline().is_some(), stored.owner().is_some());
+        let is_volatile = expires && !is_ephemeral;
         Self {
             keys: 1,
             bytes,
-            collections: 0,
+            collections: stored.as_collection().is_some().into(),
             expiring_keys: expires.into(),
-            expiring_bytes: if expires { bytes } else { 0 },
+            volatile_keys: is_volatile.into(),
+            volatile_bytes: if is_volatile { bytes } else { 0 },
+            ephemeral_keys: is_ephemeral.into(),
+            ephemeral_bytes: if is_ephemeral { bytes } else { 0 },
         }
     }
 
+    /// Counts in `keys` and `bytes` only what a policy of this scope may evict.
     pub fn in_scope(self, scope: EvictableKeyClass) -> Self {
         match scope {
             EvictableKeyClass::Nothing => Self::default(),
-            EvictableKeyClass::Expiring => Self { keys: self.expiring_keys, bytes: self.expiring_bytes, ..self },
-            EvictableKeyClass::All => self,
+            EvictableKeyClass::Expiring => Self { keys: self.volatile_keys, bytes: self.volatile_bytes, ..self },
+            EvictableKeyClass::All => {
+                Self { keys: self.keys - self.ephemeral_keys, bytes: self.bytes - self.ephemeral_bytes, ..self }
+            }
+        }
+    }
+
+    /// Whether a policy of this scope must spare some keys because they are ephemeral.
+    pub(super) fn has_ephemeral_keys_in(self, scope: EvictableKeyClass) -> bool {
+        match scope {
+            EvictableKeyClass::Nothing => false,
+            EvictableKeyClass::Expiring => self.volatile_keys < self.expiring_keys,
+            EvictableKeyClass::All => 0 < self.ephemeral_keys,
         }
     }
 }
 
 impl StoredKeyValue {
-    /// Whether a policy of this scope may evict it.
+    /// Whether a policy of this scope may evict it. No policy may evict an ephemeral key.
     pub fn is_in_scope(&self, scope: EvictableKeyClass) -> bool {
-        scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && self.deadline().is_some()
+        (scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && self.deadline().is_some())
+            && self.owner().is_none()
     }
 }
 
@@ -60,7 +79,10 @@ impl Add for KeyTotals {
             bytes: self.bytes + other.bytes,
             collections: self.collections + other.collections,
             expiring_keys: self.expiring_keys + other.expiring_keys,
-            expiring_bytes: self.expiring_bytes + other.expiring_bytes,
+            volatile_keys: self.volatile_keys + other.volatile_keys,
+            volatile_bytes: self.volatile_bytes + other.volatile_bytes,
+            ephemeral_keys: self.ephemeral_keys + other.ephemeral_keys,
+            ephemeral_bytes: self.ephemeral_bytes + other.ephemeral_bytes,
         }
     }
 }
@@ -74,7 +96,10 @@ impl Sub for KeyTotals {
             bytes: self.bytes - other.bytes,
             collections: self.collections - other.collections,
             expiring_keys: self.expiring_keys - other.expiring_keys,
-            expiring_bytes: self.expiring_bytes - other.expiring_bytes,
+            volatile_keys: self.volatile_keys - other.volatile_keys,
+            volatile_bytes: self.volatile_bytes - other.volatile_bytes,
+            ephemeral_keys: self.ephemeral_keys - other.ephemeral_keys,
+            ephemeral_bytes: self.ephemeral_bytes - other.ephemeral_bytes,
         }
     }
 }

@@ -17,7 +17,8 @@
 //!   each record of [sessions](crate::sessions::records), then of [idempotency keys](crate::idempotency), ascending
 //!             bytes
 //!   each key, ascending by database and name
-//!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
+//!             revision u64 | has deadline: 1, has owner: 2 | deadline u64 | owner u64, since version 10
+//!             | key | type u8, since version 4 | value
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
 //!   value     of a string as in entries; of a collection items u64 | item ...
 //!
@@ -45,13 +46,14 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::limits::CHUNK_BYTES;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Value};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, SLOTS, layout};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, SLOTS};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::ShardStateMachine;
 use super::meta::ClusterMap;
 use super::uploads::StagedPiece;
 use crate::entry::eviction::EvictionPolicy;
+use crate::entry::session::SessionId;
 use crate::keyspace::access_stats::EvictionAccessStats;
 use crate::keyspace::namespaces::NamespaceEvictionState;
 use crate::keyspace::removals::RemovedKeyTable;
@@ -211,7 +213,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
                 }
                 continue;
             };
-            (stored.revision(), stored.deadline()).put(&mut self.buffer);
+            SnapshotKeyHeader::encode_before_key(stored, &mut self.buffer);
             Key::encode_sort_key(stored.sort_key(), &mut self.buffer);
             if CONTENT_VERSION_TYPED <= self.version {
                 let form = stored.as_collection().map(Collection::encoding);
@@ -295,6 +297,7 @@ struct PartialCollection {
 struct SnapshotKeyHeader {
     revision: Revision,
     deadline: Option<LogTime>,
+    owner: Option<SessionId>,
     key: Key,
 }
 
@@ -409,15 +412,15 @@ impl SnapshotStateLoader {
                 left.decode_next(uses, &mut input)?;
             }
             (None, Some(left)) => {
-                let head = SnapshotKeyHeader::get(&mut input)?;
+                let head = SnapshotKeyHeader::decode(&mut input, self.version)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
                 let string = ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String);
                 let form = if is_typed { ValueTypeAndFieldTtlFlag::get(&mut input)? } else { string };
                 match Collection::new(form.kind) {
                     None => {
                         let value = input.read()?;
-                        let SnapshotKeyHeader { revision, deadline, key } = head;
-                        self.state.load_key(StoredKeyValue::new(&key, &value, revision, deadline))?;
+                        let SnapshotKeyHeader { revision, deadline, owner, key } = head;
+                        self.state.load_key(StoredKeyValue::new(&key, &value, revision, deadline).with_owner(owner))?;
                     }
                     Some(collection) => {
                         let left = input.read()?;
@@ -432,8 +435,9 @@ impl SnapshotStateLoader {
             }
         }
         if let Some(PartialCollection { head, collection, .. }) = self.partial.take_if(|it| it.left == 0) {
-            let SnapshotKeyHeader { revision, deadline, key } = head;
-            self.state.load_key(StoredKeyValue::from_collection(&key, collection, revision, deadline))?;
+            let SnapshotKeyHeader { revision, deadline, owner, key } = head;
+            self.state
+                .load_key(StoredKeyValue::from_collection(&key, collection, revision, deadline).with_owner(owner))?;
         }
         let taken = self.buffer.len() - input.len();
         self.buffer.advance(taken);
@@ -537,7 +541,28 @@ fn decode_sketch_header(input: &mut &[u8]) -> Result<(FrequencySketch, u32), Dec
     }
 }
 
-layout!(struct SnapshotKeyHeader { revision, deadline, key });
+impl SnapshotKeyHeader {
+    const HAS_DEADLINE: u8 = 1;
+    const HAS_OWNER: u8 = 2;
+
+    fn encode_before_key(stored: &StoredKeyValue, out: &mut BytesMut) {
+        let (deadline, owner) = (stored.deadline(), stored.owner());
+        (stored.revision(), deadline.map_or(0, |_| Self::HAS_DEADLINE) | owner.map_or(0, |_| Self::HAS_OWNER)).put(out);
+        deadline.iter().for_each(|deadline| deadline.put(out));
+        owner.iter().for_each(|owner| owner.put(out));
+    }
+
+    fn decode(input: &mut &[u8], version: u8) -> Result<Self, DecodeError> {
+        let (revision, flags): (_, u8) = input.read()?;
+        let known = Self::HAS_DEADLINE | if CONTENT_VERSION_SESSIONS < version { Self::HAS_OWNER } else { 0 };
+        if flags & !known != 0 {
+            return Err(DecodeError::UnknownTag { what: "flag", tag: flags });
+        }
+        let deadline = (flags & Self::HAS_DEADLINE != 0).then(|| input.read()).transpose()?;
+        let owner = (flags & Self::HAS_OWNER != 0).then(|| input.read()).transpose()?;
+        Ok(Self { revision, deadline, owner, key: input.read()? })
+    }
+}
 
 /// The record is whole, so more input would not help.
 fn invalid_record(error: &DecodeError) -> DecodeError {

@@ -20,7 +20,7 @@
 //!
 //! 1. `now` is the greatest stamp of any applied entry; it never decreases.
 //! 2. Keys of slots that the shard does not own, or that are locked, are neither read nor changed.
-//! 3. The shard's rules are those of the latest release that an applied batch has named, and of 0.2 until then.
+//! 3. The shard's rules are those of the latest release that an applied request has named, and of 0.2 until then.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{KeyCommand, Upload, UploadStep, WriteRequest};
 use crate::entry::{LogCommand, TimestampedLogCommands};
-use crate::idempotency::IdempotencyTable;
+use crate::idempotency::{IdempotencyTable, rejoin_after_replay};
 use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
 pub use crate::keyspace::stored::StoredKeyValue;
@@ -257,10 +257,6 @@ impl ShardStateMachine {
         self.keyspace.bytes()
     }
 
-    pub fn expiring_bytes(&self) -> u64 {
-        self.keyspace.expiring_bytes()
-    }
-
     /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
     pub fn evictable_bytes(&self, policy: EvictionPolicy) -> u64 {
         self.keyspace.evictable_bytes(policy)
@@ -318,17 +314,18 @@ impl ShardStateMachine {
         if let Some((upload, step)) = request.upload.as_deref() {
             return self.apply_upload_step(*upload, step, changes);
         }
-        if let Some(options) = request.batch_options() {
-            self.keyspace.upgrade_release(options.release);
+        if let Some(release) = request.release() {
+            self.keyspace.upgrade_release(release);
         } else if self.keyspace.release() < ReleaseVersion::V0_3 && request.has_extended_key() {
-            // Only batches name a release, and no earlier snapshot format holds such a key.
+            // Such a request names no release, and no earlier snapshot format holds such a key.
             self.keyspace.upgrade_release(ReleaseVersion::V0_3);
         }
         if !self.owns_keys(request.keys()) {
             return self.reply_with(LogCommandResult::WrongShard { epoch: self.epoch });
         }
         if let Some(reply) = self.replay_or_refuse(request) {
-            return reply;
+            let rejoin = request.as_session_command().and_then(|command| rejoin_after_replay(command, &reply));
+            return rejoin.map_or(reply, |rejoin| self.apply_write(&rejoin, changes));
         }
         let before = self.revision();
         let result = match commands::request::execute(request, &mut self.keyspace, changes) {

@@ -28,11 +28,13 @@ impl ShardStateMachine {
         state
     }
 
-    /// Drops what was in progress, and its sessions. `ephemeral` names the keys of those, on any shard.
+    /// Drops what was in progress, and its sessions. `ephemeral` names the keys that release 0.3 has stored for those, on
+    /// any shard.
     pub fn end_sessions_and_commits(&mut self, ephemeral: &[EphemeralKey]) {
         self.finish_prepared_part(false, &mut AppliedKeyChanges::default());
         (self.two_phase, self.uploads) = Default::default();
         self.keyspace.sessions.clear();
+        self.keyspace.remove_ephemeral_keys();
         for EphemeralKey { key, revision } in ephemeral {
             if self.keyspace.get(key).is_some_and(|stored| stored.revision() == *revision) {
                 self.keyspace.remove(key.sort_key());

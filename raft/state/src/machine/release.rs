@@ -27,8 +27,7 @@ impl LogCommand {
         } else if let Self::TwoPhase(TwoPhaseStep::Prepare { part, .. }) = self {
             part.release
         } else {
-            let options = self.as_write_request().and_then(WriteRequest::batch_options);
-            options.map_or(ReleaseVersion::FIRST, |options| options.release)
+            self.as_write_request().and_then(WriteRequest::release).unwrap_or(ReleaseVersion::FIRST)
         };
         if ReleaseVersion::LATEST < release {
             return Err(CommandTooNewError::Release(release));

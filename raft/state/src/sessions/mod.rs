@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! 1. A session ends only when it is closed, or after a whole TTL in which one leader has committed entries without
-//!    interruption and none has kept it alive.
+//! 1. A session ends only when it is closed, or after a whole TTL in which its shard has committed entries without an
+//!    outage or a failover, and none has kept it alive. A transfer of leadership is neither.
 //! 2. Each claim on a lock, and each ephemeral key, is that of a live session.
 //! 3. A lock's claims are ordered by token. Those that are granted come first, and the next is granted as soon as it can
 //!    share the lock with them.
@@ -11,13 +11,14 @@
 
 use std::ops::Range;
 
-use steadfast_codec::types::{Key, LeaderTerm, LogTime};
+use steadfast_codec::types::{Key, LeaderTerm, LogTime, ReleaseVersion};
 use steadfast_codec::{layout, limits};
 
 use self::records::{Session, SessionRecords};
+use crate::entry::access::{UserDirectory, name_of_identity};
 use crate::entry::session::{
-    ClaimState, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, SessionCommand, SessionError,
-    SessionId, SessionInfo, SessionOperation, SessionResult, lock_wakeup_key, session_wakeup_key,
+    ClaimId, ClaimState, ClaimStep, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, SessionCommand,
+    SessionError, SessionId, SessionInfo, SessionOperation, SessionResult, lock_wakeup_key, session_wakeup_key,
 };
 
 pub(crate) mod records;
@@ -62,8 +63,27 @@ impl SessionTable {
         self.records.has_keys().then(|| self.expired()).into_iter().flatten().filter(|id| self.has_keys(*id))
     }
 
+    /// Returns all keys that sessions may own.
     pub fn ephemeral_keys(&self) -> impl Iterator<Item = EphemeralKey> {
-        self.records.sessions_from(SessionId(0)).flat_map(|session| self.records.keys_of(session.id))
+        self.sessions_with_keys().flat_map(|id| self.keys_of(id))
+    }
+
+    pub fn sessions_with_keys(&self) -> impl Iterator<Item = SessionId> {
+        let sessions = self.records.has_keys().then(|| self.records.sessions_from(SessionId(0)));
+        sessions.into_iter().flatten().map(|session| session.id).filter(|id| self.has_keys(*id))
+    }
+
+    /// Returns the keys that a session may own.
+    pub fn keys_of(&self, id: SessionId) -> impl Iterator<Item = EphemeralKey> {
+        self.records.keys_of(id)
+    }
+
+    /// Returns the sessions that were opened by a user who is not among `users`.
+    pub fn orphans(&self, users: &UserDirectory) -> impl Iterator<Item = SessionId> {
+        let is_orphan = |session: &Session| !session.user.is_empty() && !users.has_identity(&session.user);
+        // Without a change there has never been a user.
+        let sessions = (0 < users.version).then(|| self.records.sessions_from(SessionId(0)));
+        sessions.into_iter().flatten().filter(is_orphan).map(|session| session.id)
     }
 
     /// Ends all sessions without touching their keys.
@@ -89,6 +109,7 @@ impl SessionTable {
         &mut self,
         command: &SessionCommand,
         now: LogTime,
+        release: ReleaseVersion,
         wakeups: &mut Vec<Key>,
     ) -> Result<SessionResult, SessionError> {
         let is_visible = |session: &Session| command.restricted_to.as_ref().is_none_or(|user| *user == session.user);
@@ -107,10 +128,8 @@ impl SessionTable {
                 return Err(SessionError::NotExpired);
             }
             SessionOperation::Close(id) | SessionOperation::CloseExpired(id) => self.close(session(id)?.id, wakeups)?,
-            SessionOperation::Expire(term) => {
-                self.expire(*term, now, wakeups);
-                SessionResult::Done
-            }
+            SessionOperation::Expire(term) => self.expire(*term, self.header.checked_term != *term, now, wakeups),
+            SessionOperation::ExpireAfterTransfer(term) => self.expire(*term, false, now, wakeups),
             SessionOperation::Inspect(id) => SessionResult::Session(self.inspect(session(id)?, now)),
             SessionOperation::List { after } => {
                 let sessions = self.records.sessions_from(SessionId(after.0.saturating_add(1))).filter(is_visible);
@@ -119,21 +138,26 @@ impl SessionTable {
             }
             SessionOperation::Acquire { request, may_wait } => {
                 session(&request.session)?;
-                self.acquire(request, *may_wait, now, wakeups)?;
+                match self.records.claim_of(&request.lock, request.session) {
+                    Some(claim) => self.repeat(&claim, request, release)?,
+                    None => self.acquire(request, *may_wait, now, wakeups)?,
+                }
                 SessionResult::Claim(self.claim_state(&request.lock, request.session)?)
             }
             SessionOperation::Release { lock, session: id } => {
                 let claim = self.records.claim_of(lock, session(id)?.id).ok_or(SessionError::NotQueued)?;
-                self.leave_queue(lock, &claim, wakeups);
-                self.grant_next(lock, wakeups);
+                self.end_claim(lock, &claim, wakeups);
                 SessionResult::Done
             }
             SessionOperation::StopWaiting { lock, session: id } => {
                 if let Some(claim) = self.records.claim_of(lock, session(id)?.id).filter(|it| !it.is_granted) {
-                    self.leave_queue(lock, &claim, wakeups);
-                    self.grant_next(lock, wakeups);
+                    self.end_claim(lock, &claim, wakeups);
                 }
                 SessionResult::Claim(self.claim_state(lock, *id)?)
+            }
+            SessionOperation::Claim { claim, step } => {
+                session(&claim.session)?;
+                self.take_step(claim, *step, wakeups)?
             }
             SessionOperation::InspectClaim { lock, session: id } => {
                 SessionResult::Claim(self.claim_state(lock, session(id)?.id)?)
@@ -142,6 +166,8 @@ impl SessionTable {
             SessionOperation::SetKeys { session: id, keys } => self.set_keys(session(id)?.id, keys)?,
             SessionOperation::ListKeys(id) => SessionResult::Keys(self.records.keys_of(session(id)?.id).collect()),
             SessionOperation::NextNumber => SessionResult::Number(self.next_id(now)),
+            // Without a coordinator, nothing can be told about keys.
+            SessionOperation::PruneKeys(_) => return Err(SessionError::HasKeys),
         })
     }
 
@@ -168,6 +194,7 @@ impl SessionTable {
     fn describe(&self, session: Session, now: LogTime) -> SessionInfo {
         let expires_in_ms = session.ttl.0.saturating_sub(now.0.saturating_sub(self.alive_at(&session).0));
         let Session { id, ttl, user, .. } = session;
+        let user = name_of_identity(&user).to_owned();
         SessionInfo { id, ttl, user, expires_in_ms, locks: Vec::new(), keys: Vec::new() }
     }
 
@@ -212,14 +239,21 @@ impl SessionTable {
         self.records.sessions_from(SessionId(0)).filter(|session| self.is_expired(session)).map(|session| session.id)
     }
 
-    fn expire(&mut self, term: LeaderTerm, now: LogTime, wakeups: &mut Vec<Key>) {
+    fn expire(
+        &mut self,
+        term: LeaderTerm,
+        has_failed_over: bool,
+        now: LogTime,
+        wakeups: &mut Vec<Key>,
+    ) -> SessionResult {
         let header = &mut self.header;
-        if header.checked_term != term || OUTAGE_MS_MIN < now.0.saturating_sub(header.checked_at.0) {
+        if has_failed_over || OUTAGE_MS_MIN < now.0.saturating_sub(header.checked_at.0) {
             header.available_since = now;
         }
         (header.checked_term, header.checked_at) = (term, now);
         let expired: Vec<_> = self.expired().filter(|id| !self.has_keys(*id)).take(EXPIRED_PER_CHECK_MAX).collect();
         self.end_sessions(&expired, wakeups);
+        SessionResult::Done
     }
 
     /// Grants their locks only once all have left, so that none of them gets one.
@@ -243,13 +277,6 @@ impl SessionTable {
         now: LogTime,
         wakeups: &mut Vec<Key>,
     ) -> Result<(), SessionError> {
-        if let Some(claim) = self.records.claim_of(lock, *session) {
-            return if (claim.permits, &claim.value) == (*permits, value) {
-                Ok(())
-            } else {
-                Err(SessionError::OtherClaim)
-            };
-        }
         let (holders, waiters) = self.holders_and_waiters(lock);
         let is_granted = waiters.is_empty() && self.can_share(holders, *permits);
         if !is_granted && !may_wait {
@@ -264,6 +291,46 @@ impl SessionTable {
         self.records.put_claim(lock, &claim);
         wakeups.extend(is_granted.then(|| lock_wakeup_key(lock)));
         Ok(())
+    }
+
+    fn repeat(
+        &mut self,
+        claim: &LockClaim,
+        request: &LockRequest,
+        release: ReleaseVersion,
+    ) -> Result<(), SessionError> {
+        if (claim.permits, &claim.value) != (request.permits, &request.value) {
+            return Err(SessionError::OtherClaim);
+        }
+        if ReleaseVersion::V0_4 <= release {
+            self.records.set_repeats(claim.token, self.records.repeats(claim.token) + 1);
+        }
+        Ok(())
+    }
+
+    fn take_step(
+        &mut self,
+        ClaimId { lock, session, token }: &ClaimId,
+        step: ClaimStep,
+        wakeups: &mut Vec<Key>,
+    ) -> Result<SessionResult, SessionError> {
+        let Some(claim) = self.records.claim(lock, *token).filter(|claim| claim.session == *session) else {
+            let gone = SessionResult::Claim(ClaimState::NotQueued);
+            return if step == ClaimStep::Release { Err(SessionError::NotQueued) } else { Ok(gone) };
+        };
+        let repeats = self.records.repeats(*token);
+        match step {
+            ClaimStep::Rejoin => self.records.set_repeats(*token, repeats + 1),
+            ClaimStep::Abandon if 0 < repeats => self.records.set_repeats(*token, repeats - 1),
+            ClaimStep::StopWaiting if claim.is_granted => {}
+            ClaimStep::Release | ClaimStep::StopWaiting | ClaimStep::Abandon => self.end_claim(lock, &claim, wakeups),
+        }
+        self.claim_state(lock, *session).map(SessionResult::Claim)
+    }
+
+    fn end_claim(&mut self, lock: &LockName, claim: &LockClaim, wakeups: &mut Vec<Key>) {
+        self.leave_queue(lock, claim, wakeups);
+        self.grant_next(lock, wakeups);
     }
 
     fn leave_queue(&mut self, lock: &LockName, claim: &LockClaim, wakeups: &mut Vec<Key>) {

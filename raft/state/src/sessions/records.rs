@@ -4,7 +4,8 @@
 //!   1 | session        -> ttl | renewed at | user
 //!   2 | session | lock -> token                                  what a session holds or awaits
 //!   3 | lock | token   -> is granted | session | permits | value   the queue of a lock
-//!   4 | session | key  -> revision                               its ephemeral keys
+//!   4 | session | key  -> revision                               the ephemeral keys that it may own
+//!   5 | token          -> repeats                                since 0.4: more requests for that claim
 //! ```
 
 use std::ops::Range;
@@ -19,6 +20,7 @@ const SESSION: u8 = 1;
 const CLAIM_OF_SESSION: u8 = 2;
 const CLAIM_OF_LOCK: u8 = 3;
 const KEY_OF_SESSION: u8 = 4;
+const REPEATS_OF_CLAIM: u8 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SessionRecords(ItemSequence);
@@ -48,6 +50,7 @@ impl SessionRecords {
             Some(&SESSION) => <(u8, Session)>::from_bytes(record).map(drop),
             Some(&CLAIM_OF_SESSION) => <(u8, SessionId, LockName, u64)>::from_bytes(record).map(drop),
             Some(&KEY_OF_SESSION) => <(u8, SessionId, EphemeralKey)>::from_bytes(record).map(drop),
+            Some(&REPEATS_OF_CLAIM) => <(u8, u64, u64)>::from_bytes(record).map(drop),
             _ => <(u8, LockName, LockClaim)>::from_bytes(record).map(drop),
         }?;
         self.0.insert_sorted(record);
@@ -106,10 +109,25 @@ impl SessionRecords {
     pub(super) fn remove_claim(&mut self, lock: &LockName, claim: &LockClaim) {
         self.remove((CLAIM_OF_SESSION, claim.session, lock));
         self.remove((CLAIM_OF_LOCK, lock, claim.token));
+        self.set_repeats(claim.token, 0);
+    }
+
+    /// Returns how many requests besides the first have asked for a claim, and have not abandoned it.
+    pub(super) fn repeats(&self, token: u64) -> u64 {
+        self.find((REPEATS_OF_CLAIM, token)).map_or(0, |(_, _, repeats): (u8, u64, _)| repeats)
+    }
+
+    pub(super) fn set_repeats(&mut self, token: u64, repeats: u64) {
+        let prefix = (REPEATS_OF_CLAIM, token);
+        if 0 < repeats {
+            self.put((prefix, repeats), prefix.encoded_len());
+        } else if 0 < self.repeats(token) {
+            self.remove(prefix);
+        }
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        self.index_of(KEY_OF_SESSION) < self.0.len()
+        self.index_of(KEY_OF_SESSION) < self.index_of(REPEATS_OF_CLAIM)
     }
 
     pub(super) fn keys_of(&self, id: SessionId) -> impl ExactSizeIterator<Item = EphemeralKey> {

@@ -50,13 +50,13 @@ const MULTI_KEY_COMMANDS: &str = "MGET _ _ _|MSET _ 1 _ 2 _ 3|MSETNX _ 1 _ 2|MSE
     GEOSEARCHSTORE _ _ FROMMEMBER b BYRADIUS 9 km";
 const KEYSPACE_COMMANDS: [&str; 3] = ["KEYS *", "KEYS [a-d]", "FLUSHDB"];
 
-struct Cluster {
-    shards: BTreeMap<ShardId, ShardStateMachine>,
-    release: ReleaseVersion,
-    now: LogTime,
+pub(super) struct Cluster {
+    pub(super) shards: BTreeMap<ShardId, ShardStateMachine>,
+    pub(super) release: ReleaseVersion,
+    pub(super) now: LogTime,
     /// By how much the time of shard 3 is ahead of the others'.
-    skew_ms: u64,
-    sequence: u64,
+    pub(super) skew_ms: u64,
+    pub(super) sequence: u64,
 }
 
 /// Shard 1 is here, and the others are reached through their encodings.
@@ -115,13 +115,13 @@ fn apply(state: &mut ShardStateMachine, stamp: LogTime, command: LogCommand) -> 
     state.apply(&codec::decode_entry(&codec::encode_entry(&entry(stamp, command))).expect("it decodes"))
 }
 
-fn batch(calls: Vec<RedisCall>, is_transaction: bool) -> WriteRequest {
+pub(super) fn batch(calls: Vec<RedisCall>, is_transaction: bool) -> WriteRequest {
     let (release, output_bytes_max, visits_max) = (ReleaseVersion::LATEST, 4 << 20, 1_000);
     let options = BatchExecutionContext { release, is_transaction, output_bytes_max, visits_max, ..Default::default() };
     WriteRequest::batch(Vec::new(), calls, options)
 }
 
-fn commands(text: &str) -> WriteRequest {
+pub(super) fn commands(text: &str) -> WriteRequest {
     batch(text.split('|').map(|command| call_for_key(command, "")).collect(), true)
 }
 
@@ -130,7 +130,7 @@ fn key(name: &'static str) -> Key {
 }
 
 impl Cluster {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let shards = SHARDS.into_iter().zip(SLOTS.map(shard_owning)).collect();
         Self { shards, release: ReleaseVersion::LATEST, now: LogTime(1_000), skew_ms: 0, sequence: 0 }
     }
@@ -139,7 +139,7 @@ impl Cluster {
         LogTime(self.now.0 + if shard == SHARDS[2] { self.skew_ms } else { 0 })
     }
 
-    fn run(&mut self, requests: &[WriteRequest]) -> (Vec<Result<WriteResult, Interruption>>, ShardParts) {
+    pub(super) fn run(&mut self, requests: &[WriteRequest]) -> (Vec<Result<WriteResult, Interruption>>, ShardParts) {
         let times = SHARDS.map(|shard| (shard, self.time_of(shard))).into();
         let access =
             Box::new(TestAccess { shards: self.shards.clone(), remote: BTreeMap::new(), release: self.release, times });
@@ -176,17 +176,17 @@ impl Cluster {
         steps.into_iter().all(|step| self.accepts(shard, step))
     }
 
-    fn finish(&mut self, is_committed: bool) -> Vec<ApplyOutcome> {
+    pub(super) fn finish(&mut self, is_committed: bool) -> Vec<ApplyOutcome> {
         SHARDS.map(|shard| self.step(shard, TwoPhaseStep::Finish { id: self.id(), is_committed })).into()
     }
 
-    fn prepare_all(&mut self, requests: &[WriteRequest]) -> Vec<WriteResult> {
+    pub(super) fn prepare_all(&mut self, requests: &[WriteRequest]) -> Vec<WriteResult> {
         let (results, parts) = self.run(requests);
         assert!(parts.into_iter().all(|(shard, part)| self.prepare(shard, part)));
         results.into_iter().map(|result| result.expect("all shards answer")).collect()
     }
 
-    fn commit(&mut self, text: &str) -> Vec<RedisReply> {
+    pub(super) fn commit(&mut self, text: &str) -> Vec<RedisReply> {
         let mut results = self.prepare_all(&[commands(text)]);
         self.finish(true);
         results.remove(0).into_call_replies().expect("nothing is watched")

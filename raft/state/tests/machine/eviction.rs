@@ -206,7 +206,7 @@ fn volatile_policies_evict_only_keys_with_a_ttl() {
         let (bytes, more) = (state.bytes(), puts(3_000..3_900, |_| None));
         state.apply(&evicting_entry(2, policy, &[], more));
         assert!(BYTES_MAX < state.bytes() && bytes < state.bytes());
-        assert_eq!((state.expiring_key_count(), state.expiring_bytes()), (0, 0));
+        assert_eq!((state.expiring_key_count(), state.evictable_bytes(EvictionPolicy::VolatileLru)), (0, 0));
     }
 }
 

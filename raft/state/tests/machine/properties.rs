@@ -349,7 +349,7 @@ fn check_invariants(state: &ShardStateMachine) -> Result<(), TestCaseError> {
         prop_assert!(stored.revision() <= state.revision());
     }
     deadlines.sort_by_key(|stored| (stored.deadline(), stored.key()));
-    prop_assert_eq!((state.bytes(), state.expiring_bytes()), (bytes, expiring_bytes));
+    prop_assert_eq!((state.bytes(), state.evictable_bytes(EvictionPolicy::VolatileLru)), (bytes, expiring_bytes));
     prop_assert!(state.keyspace().iter_by_deadline().eq(deadlines));
     Ok(())
 }

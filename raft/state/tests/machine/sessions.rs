@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{LeaderTerm, LogTime, Revision, TtlMs};
+use steadfast_codec::types::{LeaderTerm, LogTime, ReleaseVersion, Revision, TtlMs};
 use steadfast_codec::{Decode, Encode, limits};
-use steadfast_state::entry::modifiers::RequestModifiers;
+use steadfast_state::entry::modifiers::{Idempotency, RequestModifiers};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::session::*;
@@ -30,7 +30,7 @@ fn lock_name(name: &str) -> LockName {
 }
 
 fn session_request(restricted_to: Option<&str>, operation: SessionOperation) -> WriteRequest {
-    WriteRequest::session(SessionCommand { restricted_to: restricted_to.map(str::to_owned), operation })
+    WriteRequest::session(SessionCommand { release: None, restricted_to: restricted_to.map(str::to_owned), operation })
 }
 
 fn fenced(request: WriteRequest, lock: &str, token: u64) -> WriteRequest {
@@ -64,7 +64,30 @@ impl SessionShard {
     }
 
     fn run(&mut self, operation: SessionOperation) -> Result<SessionResult, SessionError> {
-        let (result, _) = self.apply(session_request(self.user, operation));
+        self.run_request(session_request(self.user, operation))
+    }
+
+    /// Runs a command as a node of a cluster that runs 0.4 sends it, with an idempotency key unless that is 0.
+    fn run_0_4(&mut self, operation: SessionOperation, id: u128) -> Result<SessionResult, SessionError> {
+        let key = Idempotency { id, sequence: 0, fingerprint: 0, ttl: TtlMs(TTL_MS), table_bytes_max: u64::MAX };
+        let modifiers = RequestModifiers { idempotency: (0 < id).then_some(key), ..RequestModifiers::default() };
+        let command = SessionCommand { release: Some(ReleaseVersion::V0_4), ..operation.into() };
+        self.run_request(WriteRequest { modifiers: modifiers.boxed(), ..WriteRequest::session(command) })
+    }
+
+    fn acquire_0_4(&mut self, session: SessionId, id: u128) -> ClaimState {
+        let acquired = self.run_0_4(acquire_operation("a", session, 1, ""), id);
+        let Ok(SessionResult::Claim(state)) = acquired else { panic!("{acquired:?}") };
+        state
+    }
+
+    fn step(&mut self, session: SessionId, state: ClaimState, step: ClaimStep) -> Result<(), SessionError> {
+        let claim = ClaimId { lock: lock_name("a"), session, token: state.token().expect("it was queued") };
+        self.run_0_4(SessionOperation::Claim { claim, step }, 0).map(drop)
+    }
+
+    fn run_request(&mut self, request: WriteRequest) -> Result<SessionResult, SessionError> {
+        let (result, _) = self.apply(request);
         match (result.results(), &result) {
             ([KeyCommandResult::Session(result)], _) => Ok(SessionResult::clone(result)),
             (_, WriteResult::Aborted { reason: AbortReason::Session(error), .. }) => Err(*error),
@@ -140,6 +163,76 @@ fn session_gets_a_whole_ttl_after_a_failover_or_an_outage() {
         shard.lead_until(term, resumed_ms + 17_001);
         assert!(!shard.is_alive(id));
     }
+}
+
+#[test]
+fn transfers_of_leadership_renew_no_session_unless_they_interrupt_the_checks() {
+    for (gap_ms, is_alive) in [(1_000, false), (1_001, true)] {
+        let mut shard = SessionShard::new();
+        let id = shard.open();
+        for number in 1..=4 {
+            shard.lead_until(number, number * 4_000);
+            shard.now_ms += gap_ms;
+            let term = LeaderTerm { number: number + 1, ..LeaderTerm::default() };
+            shard.run(SessionOperation::ExpireAfterTransfer(term)).expect("it cannot fail");
+        }
+        shard.lead_until(5, 18_000);
+        assert_eq!(shard.is_alive(id), is_alive);
+    }
+}
+
+#[test]
+fn step_on_a_claim_never_touches_a_later_one_or_that_of_another_session() {
+    let mut shard = SessionShard::new();
+    let [ours, theirs] = [(); 2].map(|()| shard.open());
+    let earlier = shard.acquire_0_4(ours, 0);
+    shard.step(ours, earlier, ClaimStep::Release).expect("it holds it");
+    let granted = shard.acquire_0_4(ours, 0);
+    shard.acquire_0_4(theirs, 0);
+    let before = shard.state.sessions().clone();
+    for (session, state) in [(ours, earlier), (theirs, earlier), (theirs, granted)] {
+        assert_eq!(shard.step(session, state, ClaimStep::Release), Err(SessionError::NotQueued));
+        for step in [ClaimStep::StopWaiting, ClaimStep::Rejoin, ClaimStep::Abandon] {
+            assert_eq!(shard.step(session, state, step), Ok(()));
+        }
+    }
+    shard.step(ours, granted, ClaimStep::StopWaiting).expect("it is alive");
+    assert!(*shard.state.sessions() == before);
+}
+
+#[test]
+fn claim_ends_when_all_requests_for_it_are_abandoned_even_if_it_was_granted() {
+    for key in [0, 7] {
+        let mut shard = SessionShard::new();
+        let [holder, waiter] = [(); 2].map(|()| shard.open());
+        let empty_bytes = shard.state.sessions().bytes();
+        shard.acquire_0_4(holder, 0);
+        let [waiting, _, _] = [(); 3].map(|()| shard.acquire_0_4(waiter, key));
+        shard.release("a", holder).expect("it holds it");
+        for holders in [vec![waiter], vec![waiter], vec![]] {
+            shard.state = snapshot_round_trip(&shard.state);
+            shard.step(waiter, waiting, ClaimStep::Abandon).expect("it is alive");
+            assert_eq!(shard.holders("a"), holders);
+        }
+        assert_eq!(shard.state.sessions().bytes(), empty_bytes);
+    }
+}
+
+#[test]
+fn late_repeat_with_an_idempotency_key_neither_takes_nor_releases_a_lock() {
+    let mut shard = SessionShard::new();
+    let [ours, theirs] = [(); 2].map(|()| shard.open());
+    let release = SessionOperation::Release { lock: lock_name("a"), session: ours };
+    assert_eq!(shard.run_0_4(release.clone(), 1), Err(SessionError::NotQueued));
+    shard.acquire_0_4(theirs, 0);
+    let ClaimState::Waiting { token } = shard.acquire_0_4(ours, 2) else { panic!("it is taken") };
+    shard.release("a", theirs).expect("it holds it");
+    assert_eq!(shard.acquire_0_4(ours, 2), ClaimState::Granted { token });
+    assert_eq!(shard.run_0_4(release.clone(), 3), Ok(SessionResult::Done));
+    assert_eq!((shard.acquire_0_4(ours, 2), shard.holders("a")), (ClaimState::NotQueued, vec![]));
+    shard.acquire_0_4(ours, 4);
+    let repeats = [1, 3].map(|key| shard.run_0_4(release.clone(), key));
+    assert_eq!((repeats, shard.holders("a")), ([Err(SessionError::NotQueued), Ok(SessionResult::Done)], vec![ours]));
 }
 
 #[test]
@@ -331,13 +424,19 @@ fn session_commands_and_records_match_golden_bytes() {
     let id = shard.open();
     let acquire = session_request(Some("u"), acquire_operation("a", id, 2, "v"));
     let fenced = fenced(KeyCommand::Delete(test_key("k")).into(), "a", 7);
+    let claim = ClaimId { lock: lock_name("a"), session: id, token: 7 };
+    let abandon = SessionOperation::Claim { claim, step: ClaimStep::Abandon };
+    let abandon = WriteRequest::session(SessionCommand { release: Some(ReleaseVersion::V0_4), ..abandon.into() });
     for (request, hex) in [
+        (abandon, "06 00000000 0000 0001 05 02 00000004 00 10 000161 00000000000003e8 0000000000000007 04 0000"),
         (acquire, "06 00000000 0000 0001 05 01 000175 07 000161 00000000000003e8 0002 000176 01 0000"),
         (fenced, "0a 00 01 000161 0000000000000007 00 00 00 02 00 00016b"),
     ] {
         assert_eq!(request.to_bytes(), unhex(hex));
         assert_eq!(LogCommand::from_bytes(unhex(hex)), Ok(LogCommand::Write(request)));
     }
+    // Under the rules of 0.3, a repeat leaves no record.
+    shard.acquire("a", id, 2);
     shard.acquire("a", id, 2);
     let content = shard.state.snapshot_chunks().next().expect("it has a header");
     let records = unhex(

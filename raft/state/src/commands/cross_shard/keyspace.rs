@@ -5,8 +5,8 @@
 //! 1. A shard's recorded writes, applied in order to the data that its stage began with, give what the stage has.
 //! 2. Every slot that was read or written is recorded, also if that was undone: a reply may depend on it.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, ShardId, Sl
 use steadfast_codec::{Decode, Encode, limits};
 
 use super::stage::{
-    ExpiringValue, KeyPage, KeyRange, ShardStage, ShardTotals, StageReply, StageRequest, StagedOutcome, StagedWrite,
-    WriteEffect,
+    ExpiringValue, KeyOwnership, KeyPage, KeyRange, ShardStage, ShardTotals, StageReply, StageRequest, StagedOutcome,
+    StagedWrite, WriteEffect,
 };
 use crate::commands::key::cursors::ShardScanCursors;
 use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::WriteResult;
 use crate::entry::request::WriteRequest;
-use crate::entry::session::EphemeralKey;
+use crate::entry::session::{EphemeralKey, SessionId};
 use crate::entry::two_phase::{CommitId, PartHeader, SlotSet};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Keyspace;
@@ -94,6 +94,8 @@ pub struct CrossShardKeyspace {
     /// What is left to the running request.
     pub(super) budget: RequestBudget,
     pub(super) interruption: Option<Interruption>,
+    /// The session that owns what the running request stores, and the keys that the request may have stored.
+    pub(super) writing_for: Option<(SessionId, BTreeSet<Key>)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -136,6 +138,7 @@ impl CrossShardKeyspace {
             round_trips,
             budget,
             interruption,
+            writing_for: None,
         }
     }
 
@@ -232,7 +235,7 @@ impl CrossShardKeyspace {
     pub(super) fn run_writes(
         &mut self,
         shard: ShardId,
-        writes: Vec<StagedWrite>,
+        mut writes: Vec<StagedWrite>,
         reply_bytes_max: usize,
     ) -> Result<Vec<StagedOutcome>, Failure> {
         let slots = &mut self.participant(shard)?.slots;
@@ -240,12 +243,18 @@ impl CrossShardKeyspace {
             match write {
                 StagedWrite::Request(request) if request.slot().is_none() => *slots = SlotSet::ALL,
                 StagedWrite::Request(request) => request.keys().for_each(|key| slots.insert_key(key)),
-                StagedWrite::Store { key, .. } | StagedWrite::DeleteEphemeral(EphemeralKey { key, .. }) => {
+                StagedWrite::Store { key, .. }
+                | StagedWrite::DeleteEphemeral(EphemeralKey { key, .. })
+                | StagedWrite::HandOver { key, .. } => {
                     slots.insert_key(key.as_bytes());
                 }
                 // Its slot was recorded when it was looked for.
                 StagedWrite::Record(_) => {}
+                StagedWrite::Owned { .. } => unreachable!("writes get their owner below"),
             }
+        }
+        if let Some((session, keys)) = &mut self.writing_for {
+            writes = writes.into_iter().map(|write| write.owned_by(*session, keys)).collect();
         }
         let savepoint = self.savepoint;
         let request = StageRequest::Run { savepoint, reply_bytes_max: reply_bytes_max as u64, writes };
@@ -287,19 +296,25 @@ impl CrossShardKeyspace {
         if let StageReply::Totals(totals) = reply { Ok(totals) } else { Err(self.interrupt(Interruption::StageLost)) }
     }
 
-    /// Returns the revision of each key: 0 if it does not exist.
-    pub(super) fn revisions(
+    pub(super) fn ownerships(
         &mut self,
         keys: impl IntoIterator<Item = Key>,
-    ) -> Result<BTreeMap<Key, Revision>, Failure> {
+    ) -> Result<BTreeMap<Key, KeyOwnership>, Failure> {
         let mut found = BTreeMap::new();
         for (shard, keys) in self.group_by_shard(keys, Key::as_bytes) {
             let slots = &mut self.participant(shard)?.slots;
             keys.iter().for_each(|key| slots.insert_key(key.as_bytes()));
-            let StageReply::Revisions(revisions) = self.ask(shard, &StageRequest::Revisions(keys.clone()))? else {
+            let request =
+                if self.release < ReleaseVersion::V0_4 { StageRequest::Revisions } else { StageRequest::Ownerships };
+            let reply = self.ask(shard, &request(keys.clone()))?;
+            if let StageReply::Ownerships(ownerships) = reply {
+                found.extend(keys.into_iter().zip(ownerships));
+            } else if let StageReply::Revisions(revisions) = reply {
+                let unowned = revisions.into_iter().map(|revision| KeyOwnership { revision, owner: None });
+                found.extend(keys.into_iter().zip(unowned));
+            } else {
                 return Err(self.interrupt(Interruption::StageLost));
-            };
-            found.extend(keys.into_iter().zip(revisions));
+            }
         }
         Ok(found)
     }

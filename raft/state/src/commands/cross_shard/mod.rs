@@ -17,3 +17,4 @@ mod request;
 pub mod sessions;
 pub mod split;
 pub mod stage;
+mod takeover;

@@ -105,7 +105,7 @@ impl CrossShardKeyspace {
         run: &mut ScriptRunnerFn<'_>,
     ) -> (Self, Result<RequestResult, Failure>) {
         if let [KeyCommand::Session(command)] = &request.commands[..] {
-            let result = self.close_session(command).map(Ok);
+            let result = self.run_session_command(command).map(Ok);
             return (self, result);
         }
         if request.mode == SingleTxnOrBatchMode::Single {

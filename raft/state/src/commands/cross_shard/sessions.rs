@@ -1,14 +1,17 @@
 //! What a request has to do with the shard of the sessions: fences, ephemeral keys and sequential keys.
+//!
+//! An ephemeral key [names its session](crate::keyspace), and the table of sessions lists the keys that each may own. The
+//! table is not told when a key is deleted or overwritten: it forgets those when the session's keys are pruned.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Revision};
+use steadfast_codec::types::{Key, ReleaseVersion, Revision};
 
 use super::keyspace::{CrossShardKeyspace, Interruption};
-use super::stage::StagedWrite;
+use super::stage::{KeyOwnership, StagedWrite};
 use crate::entry::modifiers::{KeyOwner, RequestModifiers};
 use crate::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
@@ -23,8 +26,18 @@ pub(super) struct ModifiedRequest<'a> {
     pub(super) request: Cow<'a, WriteRequest>,
     /// The number that its sequential key ends with.
     suffix: Option<u64>,
-    /// Those of the keys that may become ephemeral.
+    /// Before 0.4, a key becomes ephemeral if the request names it and changes this revision.
     revisions_before: BTreeMap<Key, Revision>,
+}
+
+/// The keys that the table lists for a session.
+#[derive(Default)]
+struct ListedKeys {
+    /// Those that it still has, with their current revisions.
+    kept: Vec<EphemeralKey>,
+    /// Those of them that do not name it, because release 0.3 has stored them.
+    unmarked: Vec<Key>,
+    lost: Vec<Key>,
 }
 
 impl CrossShardKeyspace {
@@ -33,6 +46,8 @@ impl CrossShardKeyspace {
         request: &'a WriteRequest,
     ) -> SessionOutcome<ModifiedRequest<'a>> {
         let RequestModifiers { fence, owner, is_sequential, .. } = request.modifiers();
+        let marking = owner.as_ref().filter(|_| self.keys_name_owners());
+        self.writing_for = marking.map(|owner| (owner.session, BTreeSet::new()));
         if let Some(fence) = fence
             && !self.fence_holds(fence)?
         {
@@ -45,8 +60,8 @@ impl CrossShardKeyspace {
             };
             (*key, suffix) = (sequential_key(key, number), Some(number));
         }
-        let written = owner.iter().flat_map(|_| request.written_keys());
-        let revisions_before = self.revisions(written)?;
+        let written = owner.iter().filter(|_| marking.is_none()).flat_map(|_| request.written_keys());
+        let revisions_before = self.ownerships(written)?.into_iter().map(|(key, it)| (key, it.revision)).collect();
         Ok(Ok(ModifiedRequest { request, suffix, revisions_before }))
     }
 
@@ -55,31 +70,64 @@ impl CrossShardKeyspace {
         ModifiedRequest { request, suffix, revisions_before }: ModifiedRequest<'_>,
         mut result: WriteResult,
     ) -> Result<WriteResult, Failure> {
+        let written = self.writing_for.take().into_iter().flat_map(|(_, keys)| keys);
         let WriteResult::Executed { results, .. } = &mut result else { return Ok(result) };
         results.extend(suffix.map(|number| KeyCommandResult::Session(SessionResult::Number(number).into())));
         let Some(owner) = &request.modifiers().owner else { return Ok(result) };
-        let changed = self.changed_keys(&revisions_before)?;
-        Ok(self.attach_keys(owner, changed)?.map_or_else(WriteResult::refused, |()| result))
+        let mut stored = self.ownerships(written.chain(revisions_before.keys().cloned()))?;
+        stored.retain(|key, now| {
+            now.owner == Some(owner.session) || revisions_before.get(key).is_some_and(|before| *before != now.revision)
+        });
+        let keys = stored.into_iter().map(|(key, now)| EphemeralKey { key, revision: now.revision }).collect();
+        Ok(self.attach_keys(owner, keys)?.map_or_else(WriteResult::refused, |()| result))
     }
 
-    /// Runs a command that closes a session, and deletes that session's keys.
-    pub(super) fn close_session(&mut self, close: &SessionCommand) -> Result<WriteResult, Failure> {
-        let (SessionOperation::Close(session) | SessionOperation::CloseExpired(session)) = close.operation else {
+    /// Runs a command that needs the keys of its session.
+    pub(super) fn run_session_command(&mut self, command: &SessionCommand) -> Result<WriteResult, Failure> {
+        let owner = |session| KeyOwner { session, restricted_to: command.restricted_to.clone() };
+        let done = if let SessionOperation::Close(session) | SessionOperation::CloseExpired(session) = command.operation
+        {
+            self.close_session(&owner(session), command)?
+        } else if let SessionOperation::PruneKeys(session) = command.operation {
+            self.prune_keys(&owner(session))?
+        } else {
             unreachable!("no other session command needs a coordinator")
         };
-        let owner = KeyOwner { session, restricted_to: close.restricted_to.clone() };
-        let keys = match self.list_keys(&owner)? {
-            Ok(keys) => keys,
-            Err(error) => return Ok(WriteResult::refused(error)),
+        let executed = |()| WriteResult::executed([KeyCommandResult::Session(SessionResult::Done.into())]);
+        Ok(done.map_or_else(WriteResult::refused, executed))
+    }
+
+    fn keys_name_owners(&self) -> bool {
+        ReleaseVersion::V0_4 <= self.release()
+    }
+
+    /// Closes a session, and deletes its keys.
+    fn close_session(&mut self, owner: &KeyOwner, close: &SessionCommand) -> SessionOutcome<()> {
+        let ListedKeys { kept, lost, .. } = match self.list_keys(owner)? {
+            Ok(listed) => listed,
+            Err(error) => return Ok(Err(error)),
         };
-        let forgotten = self.set_keys(&owner, keys.iter().map(|it| forget(&it.key)).collect())?;
+        let forgotten = self.set_keys(owner, kept.iter().map(|it| &it.key).chain(&lost).map(forget).collect())?;
         if let Err(error) = forgotten.and(self.run_on_sessions(close.clone())?) {
-            return Ok(WriteResult::refused(error));
+            return Ok(Err(error));
         }
-        for (shard, keys) in self.group_by_shard(keys, |it| it.key.as_bytes()) {
+        for (shard, keys) in self.group_by_shard(kept, |it| it.key.as_bytes()) {
             self.run_writes(shard, keys.into_iter().map(StagedWrite::DeleteEphemeral).collect(), usize::MAX)?;
         }
-        Ok(WriteResult::executed([KeyCommandResult::Session(SessionResult::Done.into())]))
+        Ok(Ok(()))
+    }
+
+    /// Forgets the keys that a session has lost, and has those of release 0.3 name it.
+    fn prune_keys(&mut self, owner: &KeyOwner) -> SessionOutcome<()> {
+        let ListedKeys { unmarked, lost, .. } = match self.list_keys(owner)? {
+            Ok(listed) => listed,
+            Err(error) => return Ok(Err(error)),
+        };
+        for (shard, keys) in self.group_by_shard(unmarked, Key::as_bytes) {
+            let writes = keys.into_iter().map(|key| StagedWrite::HandOver { key, session: owner.session });
+            self.run_writes(shard, writes.collect(), usize::MAX)?;
+        }
+        if lost.is_empty() { Ok(Ok(())) } else { self.set_keys(owner, lost.iter().map(forget).collect()) }
     }
 
     fn fence_holds(&mut self, fence: &Fence) -> Result<bool, Failure> {
@@ -90,29 +138,37 @@ impl CrossShardKeyspace {
         Ok(matches!(result, Ok(WriteResult::Executed { .. })))
     }
 
-    /// Returns the keys that no longer have these revisions, with those that they have now.
-    fn changed_keys(&mut self, before: &BTreeMap<Key, Revision>) -> Result<Vec<EphemeralKey>, Failure> {
-        let changed = self.revisions(before.keys().cloned())?.into_iter().filter(|(key, now)| before[key] != *now);
-        Ok(changed.map(|(key, revision)| EphemeralKey { key, revision }).collect())
-    }
-
     fn attach_keys(&mut self, owner: &KeyOwner, keys: Vec<EphemeralKey>) -> SessionOutcome<()> {
-        let attached = self.set_keys(owner, keys.clone())?;
-        if attached != Err(SessionError::TooManyKeys) {
-            return Ok(attached);
+        // The node has checked those that the request names, but a script may write others.
+        if keys.iter().any(|it| limits::KEY_BYTES_MAX < it.key.as_bytes().len()) {
+            return Ok(Err(SessionError::TooManyKeys));
         }
-        // The session is not told when others overwrite or delete its keys, or when they expire.
-        let known = self.list_keys(owner)?.into_iter().flatten().map(|it| (it.key, it.revision)).collect();
-        let lost = self.changed_keys(&known)?;
-        self.set_keys(owner, lost.iter().map(|it| forget(&it.key)).chain(keys).collect())
+        match self.set_keys(owner, keys.clone())? {
+            Err(SessionError::TooManyKeys | SessionError::TableFull) => {
+                // The keys just stored still have their old revisions in the table, so pruning may forget them too.
+                Ok(self.prune_keys(owner)?.and(self.set_keys(owner, keys)?))
+            }
+            attached => Ok(attached),
+        }
     }
 
-    fn list_keys(&mut self, owner: &KeyOwner) -> SessionOutcome<Vec<EphemeralKey>> {
-        let listed = self.run_on_sessions(owner.command(SessionOperation::ListKeys(owner.session)))?;
-        Ok(listed.map(|result| {
-            let SessionResult::Keys(keys) = result else { unreachable!("it answers with keys") };
-            keys
-        }))
+    fn list_keys(&mut self, owner: &KeyOwner) -> SessionOutcome<ListedKeys> {
+        let keys = match self.run_on_sessions(owner.command(SessionOperation::ListKeys(owner.session)))? {
+            Ok(SessionResult::Keys(keys)) => keys,
+            Ok(_) => unreachable!("it answers with keys"),
+            Err(error) => return Ok(Err(error)),
+        };
+        let (now, mut listed) = (self.ownerships(keys.iter().map(|it| it.key.clone()))?, ListedKeys::default());
+        for EphemeralKey { key, revision: stored_at } in keys {
+            let KeyOwnership { revision, owner: its } = now[&key];
+            if its.map_or(revision == stored_at, |its| its == owner.session) {
+                listed.unmarked.extend((its.is_none() && self.keys_name_owners()).then(|| key.clone()));
+                listed.kept.push(EphemeralKey { key, revision });
+            } else {
+                listed.lost.push(key);
+            }
+        }
+        Ok(Ok(listed))
     }
 
     fn set_keys(&mut self, owner: &KeyOwner, keys: Vec<EphemeralKey>) -> SessionOutcome<()> {
@@ -130,7 +186,7 @@ impl CrossShardKeyspace {
 
 impl KeyOwner {
     fn command(&self, operation: SessionOperation) -> SessionCommand {
-        SessionCommand { restricted_to: self.restricted_to.clone(), operation }
+        SessionCommand { restricted_to: self.restricted_to.clone(), ..operation.into() }
     }
 }
 

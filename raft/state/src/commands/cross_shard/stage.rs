@@ -5,6 +5,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, layout, limits};
 
+use super::takeover::keys_stored_again;
 use crate::commands::{CommandSpec, request};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::LogCommand;
@@ -14,7 +15,7 @@ use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::WriteResult;
 use crate::entry::request::{KeyCommand, WriteRequest};
-use crate::entry::session::EphemeralKey;
+use crate::entry::session::{EphemeralKey, SessionId};
 use crate::failure::Failure;
 use crate::keyspace::event::SESSION_END;
 use crate::keyspace::stored::StoredKeyValue;
@@ -45,6 +46,23 @@ pub(crate) enum StagedWrite {
     /// Deletes a key of a session that ends, unless it has another revision.
     DeleteEphemeral(EphemeralKey),
     Record(IdempotencyRecord),
+    /// A request or a store on behalf of a session, which then owns what it has stored. Since 0.4, as is the next.
+    Owned {
+        session: SessionId,
+        write: Box<Self>,
+    },
+    /// Has an ephemeral key of release 0.3 name its session.
+    HandOver {
+        key: Key,
+        session: SessionId,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyOwnership {
+    /// 0 for a key that does not exist.
+    pub(super) revision: Revision,
+    pub(super) owner: Option<SessionId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +92,8 @@ pub(super) enum StageRequest {
     Totals,
     Revisions(Vec<Key>),
     FindRecord(Idempotency),
+    /// Since 0.4, in place of `Revisions`.
+    Ownerships(Vec<Key>),
 }
 
 #[derive(Debug)]
@@ -88,6 +108,7 @@ pub(super) enum StageReply {
     Revisions(Vec<Revision>),
     Record(Option<IdempotencyRecord>),
     Refused(IdempotencyError),
+    Ownerships(Vec<KeyOwnership>),
 }
 
 #[derive(Debug)]
@@ -181,6 +202,9 @@ impl ShardStage {
             StageRequest::Revisions(keys) => {
                 StageReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
             }
+            StageRequest::Ownerships(keys) => {
+                StageReply::Ownerships(keys.iter().map(|key| KeyOwnership::of(&self.keyspace, key)).collect())
+            }
             StageRequest::FindRecord(request) => {
                 let found = self.keyspace.idempotency.find(request, self.keyspace.now());
                 found.map_or_else(StageReply::Refused, StageReply::Record)
@@ -231,6 +255,12 @@ fn revision_of(keyspace: &Keyspace, key: &Key) -> Revision {
     keyspace.get(key).map_or(Revision(0), StoredKeyValue::revision)
 }
 
+impl KeyOwnership {
+    fn of(keyspace: &Keyspace, key: &Key) -> Self {
+        Self { revision: revision_of(keyspace, key), owner: keyspace.get(key).and_then(StoredKeyValue::owner) }
+    }
+}
+
 impl StagedWrite {
     pub(crate) fn apply(
         &self,
@@ -248,6 +278,11 @@ impl StagedWrite {
                 keyspace.put_coordinators_record(record);
                 return Ok(WriteResult::executed([]));
             }
+            Self::Owned { session, write } => return write.apply_for(*session, keyspace, changes),
+            Self::HandOver { key, session } => {
+                keyspace.hand_over(key, *session);
+                return Ok(WriteResult::executed([]));
+            }
         };
         let checkpoint = keyspace.savepoint_for_limits(|| vec![key.clone()], changes);
         let mut edit = keyspace.begin_write(changes, CommandLimitsAndSeed::with_default_limits(0));
@@ -259,10 +294,36 @@ impl StagedWrite {
         keyspace.roll_back_if_over_limits(checkpoint, changes).map(|()| WriteResult::executed([]))
     }
 
+    fn apply_for(
+        &self,
+        session: SessionId,
+        keyspace: &mut Keyspace,
+        changes: &mut AppliedKeyChanges,
+    ) -> Result<WriteResult, NamespaceViolation> {
+        let result = keyspace.write_for(session, changes, |keyspace, changes| self.apply(keyspace, changes))?;
+        if let Self::Request(request) = self {
+            keys_stored_again(request, &result).for_each(|key| keyspace.hand_over(&key, session));
+        }
+        Ok(result)
+    }
+
+    /// Makes it a write on behalf of a session if it can store keys, and adds those to `keys`.
+    pub(super) fn owned_by(self, session: SessionId, keys: &mut impl Extend<Key>) -> Self {
+        let written = self.written_keys();
+        if written.is_empty() || self.changes_tables() {
+            return self;
+        }
+        keys.extend(written);
+        Self::Owned { session, write: self.into() }
+    }
+
     fn written_keys(&self) -> Vec<Key> {
         match self {
             Self::Request(request) => request.written_keys().collect(),
-            Self::Store { key, .. } | Self::DeleteEphemeral(EphemeralKey { key, .. }) => vec![key.clone()],
+            Self::Store { key, .. } | Self::DeleteEphemeral(EphemeralKey { key, .. }) | Self::HandOver { key, .. } => {
+                vec![key.clone()]
+            }
+            Self::Owned { write, .. } => write.written_keys(),
             Self::Record(_) => Vec::new(),
         }
     }
@@ -270,7 +331,7 @@ impl StagedWrite {
     fn changes_tables(&self) -> bool {
         match self {
             Self::Request(request) => matches!(request.commands[..], [KeyCommand::Session(_)]),
-            Self::Store { .. } | Self::DeleteEphemeral(_) => false,
+            Self::Store { .. } | Self::DeleteEphemeral(_) | Self::Owned { .. } | Self::HandOver { .. } => false,
             Self::Record(_) => true,
         }
     }
@@ -287,7 +348,8 @@ impl StagedWrite {
             Self::Store { value: Some(ExpiringValue { content: KeyContent::Collection(it), .. }), .. } => {
                 it.len() as u64
             }
-            Self::Store { .. } | Self::DeleteEphemeral(_) | Self::Record(_) => 1,
+            Self::Owned { write, .. } => write.estimate_steps(keyspace),
+            Self::Store { .. } | Self::DeleteEphemeral(_) | Self::Record(_) | Self::HandOver { .. } => 1,
         }
     }
 }
@@ -347,6 +409,8 @@ layout!(enum StagedWrite, "staged write" {
     2 => Store { key, value, operation },
     3 => DeleteEphemeral(key),
     4 => Record(record),
+    5 => Owned { session, write: OwnedWriteCodec },
+    6 => HandOver { key, session },
 });
 layout!(struct ExpiringValue { deadline, content: ContentCodec });
 
@@ -358,6 +422,7 @@ layout!(enum StageRequest, "request to a stage" {
     5 => Totals,
     6 => Revisions(keys: LIST32),
     7 => FindRecord(request),
+    8 => Ownerships(keys: LIST32),
 });
 layout!(enum StageReply, "reply of a stage" {
     1 => Ran(outcomes: LIST32),
@@ -369,7 +434,9 @@ layout!(enum StageReply, "reply of a stage" {
     7 => Revisions(revisions: LIST32),
     8 => Record(record),
     9 => Refused(error),
+    10 => Ownerships(ownerships: LIST32),
 });
+layout!(struct KeyOwnership { revision, owner });
 layout!(enum StagedOutcome, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });
 layout!(struct WriteEffect { revision, growth_bytes, grown_key_bytes, steps });
 layout!(struct KeyRange { prefix, from, count_max });
@@ -388,6 +455,22 @@ impl CustomFieldCodec<WriteRequest> for RequestCodec {
             return Err(DecodeError::OutOfBounds { what: "kind of command" });
         };
         Ok(request)
+    }
+}
+
+/// Refuses an owned write within another, whose depth nothing would bound.
+struct OwnedWriteCodec;
+
+impl CustomFieldCodec<Box<StagedWrite>> for OwnedWriteCodec {
+    fn put(&self, write: &Box<StagedWrite>, out: &mut impl ByteSink) {
+        write.put(out);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<Box<StagedWrite>, DecodeError> {
+        match input.remaining_bytes().first() {
+            Some(&tag @ 5) => Err(DecodeError::UnknownTag { what: "owned write", tag }),
+            Some(_) | None => input.read(),
+        }
     }
 }
 

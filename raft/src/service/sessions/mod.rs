@@ -1,12 +1,10 @@
 //! [Sessions](steadfast_state::sessions), their locks and their keys. A call is one command in the log of their shard,
 //! unless it concerns keys: that takes a commit across shards.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LeaderTerm, Revision, Slot, TtlMs, Value};
+use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot, TtlMs, Value};
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::reply::KeyCommandResult;
@@ -14,7 +12,7 @@ use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::entry::session::{
     self, LockInfo, LockName, SessionCommand, SessionError, SessionId, SessionInfo, SessionOperation, SessionResult,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::kv::check_not_refused;
 use super::{Node, NodeInner};
@@ -22,8 +20,7 @@ use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use crate::replica::Shard;
 use crate::routing::request::ShardDestination;
 
-/// So many closes share a commit across shards.
-const CONCURRENT_CLOSES_MAX: usize = 128;
+mod upkeep;
 
 /// A TTL that a session may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +47,7 @@ impl Node {
         SessionTtl(ttl): SessionTtl,
         deadline: Instant,
     ) -> Result<SessionInfo, RequestError> {
-        self.run_for_session_info(SessionOperation::Open { ttl, user: self.user_name() }, deadline).await
+        self.run_for_session_info(SessionOperation::Open { ttl, user: self.caller_identity()? }, deadline).await
     }
 
     pub async fn keep_session_alive(&self, id: SessionId, deadline: Instant) -> Result<SessionInfo, RequestError> {
@@ -64,9 +61,7 @@ impl Node {
     pub async fn close_session(&self, id: SessionId, deadline: Instant) -> Result<(), RequestError> {
         match self.run_session_operation(SessionOperation::Close(id), deadline).await {
             Err(RequestError::NotApplied(RequestRefusal::Session(SessionError::HasKeys))) => {
-                let close =
-                    SessionCommand { restricted_to: self.restricted_user()?, operation: SessionOperation::Close(id) };
-                self.inner.close_with_keys(close, deadline).await
+                self.run_with_keys(SessionOperation::Close(id), deadline).await
             }
             closed => closed.map(drop),
         }
@@ -94,15 +89,6 @@ impl Node {
         Ok(sessions)
     }
 
-    pub async fn release_lock(
-        &self,
-        lock: LockName,
-        session: SessionId,
-        deadline: Instant,
-    ) -> Result<(), RequestError> {
-        self.run_session_operation(SessionOperation::Release { lock, session }, deadline).await.map(drop)
-    }
-
     pub async fn inspect_lock(&self, lock: LockName, deadline: Instant) -> Result<LockInfo, RequestError> {
         let result = self.run_session_operation(SessionOperation::InspectLock(lock), deadline).await?;
         let SessionResult::Lock(lock) = result else { unreachable!("it answers with a lock") };
@@ -125,20 +111,33 @@ impl Node {
         deadline: Instant,
     ) -> Result<SessionResult, RequestError> {
         self.check_release_0_3(deadline).await?;
-        let request = WriteRequest::session(SessionCommand { restricted_to: self.restricted_user()?, operation });
-        let response = Box::pin(self.with_forwarding(ForwardingMode::Proxy).write(request, deadline)).await?;
+        let command = self.session_command(operation)?;
+        let takes_key = command.release.is_some() && command.operation.takes_idempotency_key();
+        let modifiers = self.modifiers.clone().filter(|_| takes_key);
+        let node = Self { modifiers, ..self.with_forwarding(ForwardingMode::Proxy) };
+        let response = Box::pin(node.write(WriteRequest::session(command), deadline)).await?;
         let [KeyCommandResult::Session(result)] = response.body.results() else { unreachable!("it has one command") };
         Ok(SessionResult::clone(result))
     }
 
-    /// Empty without a login.
-    pub(super) fn user_name(&self) -> String {
-        self.caller.as_ref().map(|caller| caller.user.clone()).unwrap_or_default()
+    /// Runs an operation as a commit across the shards of its session's keys.
+    async fn run_with_keys(&self, operation: SessionOperation, deadline: Instant) -> Result<(), RequestError> {
+        let request = WriteRequest::session(self.session_command(operation)?);
+        check_not_refused(&self.inner.router.write_across_shards(&request, deadline).await?.body)
     }
 
-    /// Returns the user whose sessions the caller may use. `None`: anyone's.
+    fn session_command(&self, operation: SessionOperation) -> Result<SessionCommand, RequestError> {
+        let release = self.has_release_0_4().then(|| self.cluster_release());
+        Ok(SessionCommand { release, restricted_to: self.restricted_user()?, operation })
+    }
+
+    pub(super) fn has_release_0_4(&self) -> bool {
+        ReleaseVersion::V0_4 <= self.cluster_release()
+    }
+
+    /// Returns the identity of the user whose sessions the caller may use. `None`: anyone's.
     pub(super) fn restricted_user(&self) -> Result<Option<String>, RequestError> {
-        Ok(self.authorize(|_| Ok(()))?.map(|()| self.user_name()))
+        Ok(self.authorize(|_| Ok(()))?.map(|()| self.caller_identity()).transpose()?)
     }
 }
 
@@ -146,49 +145,5 @@ impl NodeInner {
     /// Returns the replica here of the shard that keeps the sessions.
     pub(super) fn sessions_replica(&self) -> Option<Shard> {
         self.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(session::routing_key()))).local_replica
-    }
-
-    /// Waits until this node leads that shard and it has sessions, for one interval at least.
-    async fn next_check_as_leader(&self) -> (Shard, LeaderTerm) {
-        loop {
-            sleep(limits::SESSION_CHECK_INTERVAL).await;
-            let Some(shard) = self.sessions_replica() else { continue };
-            let leadership = shard.leadership();
-            if leadership.leader == Some(shard.replica_id()) && 0 < shard.read_applied_state().state.sessions().bytes()
-            {
-                return (shard, leadership.term);
-            }
-        }
-    }
-
-    async fn close_with_keys(&self, close: SessionCommand, deadline: Instant) -> Result<(), RequestError> {
-        check_not_refused(&self.router.write_across_shards(&WriteRequest::session(close), deadline).await?.body)
-    }
-}
-
-/// Checks for expired sessions while this node leads their shard. A check is never forwarded: it vouches for its term.
-pub(super) async fn run_expiry_checks(node: Arc<NodeInner>) {
-    loop {
-        let (_, term) = node.next_check_as_leader().await;
-        let request = WriteRequest::session(SessionOperation::Expire(term).into());
-        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        if let Err(error) = node.router.route_and_serve_with_retries(&request, ForwardingMode::Local, deadline).await {
-            tracing::debug!(%error, "sessions were not checked for expiry");
-        }
-    }
-}
-
-/// Closes the expired sessions that have ephemeral keys. It may wait for other shards, which the checks must not.
-pub(super) async fn run_ephemeral_key_removal(node: Arc<NodeInner>) {
-    loop {
-        let (shard, _) = node.next_check_as_leader().await;
-        let expired: Vec<_> = shard.read_applied_state().state.sessions().expired_with_keys().collect();
-        let close = async |id| {
-            let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-            if let Err(error) = node.close_with_keys(SessionOperation::CloseExpired(id).into(), deadline).await {
-                tracing::debug!(%id, %error, "an expired session was not closed");
-            }
-        };
-        stream::iter(expired).for_each_concurrent(CONCURRENT_CLOSES_MAX, close).await;
     }
 }

@@ -1,0 +1,137 @@
+//! What the leader of the sessions' shard does by itself: it ends the sessions that have expired or lost their user,
+//! and frees the room of ephemeral keys that are gone.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, Key, LeaderTerm, NodeId, Slot};
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::session::{SessionId, SessionOperation};
+use steadfast_state::sessions::SessionTable;
+use tokio::time::{Instant, sleep};
+
+use crate::node::api::ForwardingMode;
+use crate::replica::Shard;
+use crate::routing::request::ShardDestination;
+use crate::service::{Node, NodeInner};
+
+/// So many closes share a commit across shards.
+const CONCURRENT_CLOSES_MAX: usize = 128;
+/// Fewer, since each may look at a thousand keys while the commits of clients wait.
+const CONCURRENT_PRUNES_MAX: usize = 8;
+const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(1);
+const PRUNE_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause after pruning is this many times as long as the pruning.
+const PRUNE_PAUSE_FACTOR: u32 = 50;
+/// A table that has grown by this much is pruned without waiting for the end of the pause.
+const PRUNE_GROWTH_BYTES: u64 = limits::SESSION_TABLE_BYTES_MAX / 16;
+
+impl NodeInner {
+    /// Notes that the leader of a shard is handing over, if that is the shard of the sessions.
+    pub(in crate::service) fn note_transfer(&self, group: GroupId, from: NodeId) {
+        let leadership = self.sessions_replica().filter(|it| it.group() == group).map(|it| it.leadership());
+        if let Some(leadership) = leadership.filter(|it| it.leader.is_some_and(|leader| leader.node() == from)) {
+            self.sessions_transfer_term.store(leadership.term.number + 1, Relaxed);
+        }
+    }
+
+    /// Waits until this node leads that shard and it has sessions, for one interval at least.
+    async fn next_check_as_leader(&self) -> (Shard, LeaderTerm) {
+        loop {
+            sleep(limits::SESSION_CHECK_INTERVAL).await;
+            let Some(shard) = self.sessions_replica() else { continue };
+            let leadership = shard.leadership();
+            if leadership.leader == Some(shard.replica_id()) && 0 < shard.read_applied_state().state.sessions().bytes()
+            {
+                return (shard, leadership.term);
+            }
+        }
+    }
+
+    /// Returns the sessions, for work that takes too long to hold the shard's lock.
+    async fn next_table_as_leader(&self) -> SessionTable {
+        self.next_check_as_leader().await.0.read_applied_state().state.sessions().clone()
+    }
+
+    /// Whether a replica here says that the key is this session's.
+    fn is_owned_here(&self, key: &Key, session: SessionId) -> bool {
+        let replica = self.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key))).local_replica;
+        replica.is_some_and(|it| {
+            it.read_applied_state().state.keyspace().get(key).is_some_and(|stored| stored.owner() == Some(session))
+        })
+    }
+}
+
+impl Node {
+    /// Checks for expired sessions while this node leads their shard. A check is never forwarded: it vouches for its term.
+    pub(in crate::service) async fn run_expiry_checks(self) {
+        loop {
+            let (_, term) = self.inner.next_check_as_leader().await;
+            let is_transferred = self.inner.sessions_transfer_term.load(Relaxed) == term.number;
+            let check = if is_transferred && self.has_release_0_4() {
+                SessionOperation::ExpireAfterTransfer(term)
+            } else {
+                SessionOperation::Expire(term)
+            };
+            let (request, deadline) = (WriteRequest::session(check.into()), next_deadline());
+            let checked = self.inner.router.route_and_serve_with_retries(&request, ForwardingMode::Local, deadline);
+            if let Err(error) = checked.await {
+                tracing::debug!(%error, "sessions were not checked for expiry");
+            }
+        }
+    }
+
+    /// Closes the expired sessions that have ephemeral keys, and those of deleted users. It may wait for other shards,
+    /// which the checks must not.
+    pub(in crate::service) async fn run_session_closing(self) {
+        loop {
+            let table = self.inner.next_table_as_leader().await;
+            let mut closes: Vec<_> = table.expired_with_keys().map(SessionOperation::CloseExpired).collect();
+            // The users that this node knows may lack a new one, so shard 0 is asked after the sessions were read.
+            if self.users().is_ok_and(|users| table.orphans(&users).next().is_some()) {
+                match self.users_linearizable(next_deadline()).await {
+                    Ok(users) => closes.extend(table.orphans(&users).map(SessionOperation::Close)),
+                    Err(error) => tracing::debug!(%error, "the sessions of deleted users are closed later"),
+                }
+            }
+            drop(table);
+            stream::iter(closes).for_each_concurrent(CONCURRENT_CLOSES_MAX, |close| self.try_with_keys(close)).await;
+        }
+    }
+
+    /// Has sessions forget the keys that they have lost. A session is left alone if the replicas here vouch for its keys.
+    pub(in crate::service) async fn run_key_pruning(self) {
+        let (mut due_at, mut due_bytes) = (Instant::now(), 0);
+        loop {
+            let (table, started) = (self.inner.next_table_as_leader().await, Instant::now());
+            if !self.has_release_0_4() || started < due_at && table.bytes() < due_bytes {
+                due_bytes = due_bytes.min(table.bytes() + PRUNE_GROWTH_BYTES);
+                continue;
+            }
+            let (node, table) = (&self, &table);
+            let prune = move |id| async move {
+                if !table.keys_of(id).all(|it| node.inner.is_owned_here(&it.key, id)) {
+                    node.try_with_keys(SessionOperation::PruneKeys(id)).await;
+                }
+                tokio::task::coop::consume_budget().await;
+            };
+            let sessions: Vec<_> = table.sessions_with_keys().collect();
+            stream::iter(sessions).for_each_concurrent(CONCURRENT_PRUNES_MAX, prune).await;
+            due_at = Instant::now() + (PRUNE_PAUSE_FACTOR * started.elapsed()).clamp(PRUNE_PAUSE_MIN, PRUNE_PAUSE_MAX);
+            due_bytes = limits::SESSION_TABLE_BYTES_MAX.min(table.bytes() + PRUNE_GROWTH_BYTES);
+        }
+    }
+
+    /// After a failure, the next round finds the same work.
+    async fn try_with_keys(&self, operation: SessionOperation) {
+        if let Err(error) = self.run_with_keys(operation.clone(), next_deadline()).await {
+            tracing::debug!(?operation, %error, "a session was left as it is");
+        }
+    }
+}
+
+fn next_deadline() -> Instant {
+    Instant::now() + limits::WRITE_TIMEOUT_DEFAULT
+}
