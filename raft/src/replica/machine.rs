@@ -4,12 +4,12 @@
 //! is built from an O(1) copy, so it stalls neither.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
-use futures_util::Stream;
+use futures_util::{Stream, TryFutureExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
@@ -36,11 +36,14 @@ use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
 use super::write::headroom::{MemoryHeadroom, retained_by_part};
-use crate::snapshot::DiskIoThreadMode;
+use crate::snapshot::{DiskIoThreadMode, SnapshotError};
+use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::sys::runtime::watch;
 
 type MachineSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;
 type MachineSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;
+
+const SHORTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One node's copy of one shard, shared by apply and readers.
 pub(crate) struct SharedReplicaState {
@@ -61,6 +64,8 @@ pub(crate) struct SharedReplicaState {
     /// Notified while a key has a deadline. Following `applied` instead would wake a task for every entry.
     pub(super) has_deadline: Notify,
     halted: OnceLock<String>,
+    /// Whether it was told to stop.
+    pub(super) is_stopped: AtomicBool,
     pub(super) hashes: StateHashes,
     /// The thread that frees discarded states.
     thread: DiskIoThreadMode,
@@ -113,6 +118,7 @@ impl SharedReplicaState {
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             halted: OnceLock::new(),
+            is_stopped: AtomicBool::new(false),
             hashes: StateHashes::default(),
             thread,
             waits: KeyWaitQueues::default(),
@@ -166,8 +172,8 @@ impl SharedReplicaState {
     }
 
     pub(crate) fn read_content(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
-        // A panic in apply ends the replica, but what it applied so far stays readable.
-        self.content.read().unwrap_or_else(PoisonError::into_inner)
+        // Half an entry must reach neither a client nor a snapshot, from which the next start would go on.
+        self.content.read().expect("a panic while applying ends the node")
     }
 
     /// Returns what the state's bytes were after the last batch, without a lock.
@@ -198,7 +204,7 @@ impl SharedReplicaState {
     }
 
     pub(super) fn write_content(&self) -> RwLockWriteGuard<'_, AppliedReplicaState> {
-        self.content.write().expect("a panic while applying ends the replica")
+        self.content.write().expect("a panic while applying ends the node")
     }
 
     pub(super) fn lock_recency(&self) -> MutexGuard<'_, KeyRecencyTable> {
@@ -298,6 +304,33 @@ pub(crate) struct StateMachineAdapter {
     pub snapshot_queue: SnapshotQueue,
 }
 
+impl StateMachineAdapter {
+    /// Repeats `attempt` while it lacks disk space or file descriptors. To openraft every error is fatal, and these pass.
+    async fn outlast_shortage<T, F>(&self, attempt: impl Fn() -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        loop {
+            let error = match attempt().await {
+                Err(error) if is_disk_full_or_out_of_fds(&error) => error,
+                ended => return ended,
+            };
+            tracing::warn!(group = %self.replica.group, %error, "a snapshot cannot be read now; retrying");
+            tokio::time::sleep(SHORTAGE_RETRY_INTERVAL).await;
+            if self.replica.is_stopped.load(Ordering::SeqCst) {
+                return Err(error);
+            }
+        }
+    }
+}
+
+fn into_io_error(error: SnapshotError) -> io::Error {
+    match error {
+        SnapshotError::Io(error) => error,
+        SnapshotError::Damaged { .. } => io::Error::other(error),
+    }
+}
+
 impl RaftStateMachine<OpenraftTypeConfig> for StateMachineAdapter {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
@@ -323,14 +356,15 @@ impl RaftStateMachine<OpenraftTypeConfig> for StateMachineAdapter {
         let is_limited = self.replica.headroom.is_limited();
         let _turn = if is_limited { Some(self.snapshot_queue.acquire_for_log_pressure().await) } else { None };
         self.replica.make_room_for_snapshot(snapshot.manifest().bytes).await?;
-        let content = self.snapshots.install(snapshot).await.map_err(io::Error::other)?;
+        let install = || self.snapshots.install(snapshot.clone()).map_err(into_io_error);
+        let content = self.outlast_shortage(install).await?;
         self.time.observe_applied(content.state.now());
         self.replica.thread.drop_in_background(self.replica.replace_content(content));
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<MachineSnapshot>> {
-        self.snapshots.newest().await
+        self.outlast_shortage(|| self.snapshots.newest()).await
     }
 }
 
@@ -353,7 +387,7 @@ impl RaftSnapshotBuilder<OpenraftTypeConfig> for StateMachineAdapter {
         if let Err(error) = self.snapshots.save(content).await {
             tracing::warn!(%error, "cannot snapshot the current state; using an older snapshot");
         }
-        let newest = self.snapshots.newest().await?;
+        let newest = self.get_current_snapshot().await?;
         newest.ok_or_else(|| io::Error::other("there is no snapshot, and none can be written"))
     }
 }
@@ -366,7 +400,22 @@ impl fmt::Debug for SharedReplicaState {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
     use super::*;
+
+    #[test]
+    fn state_that_a_panic_left_half_applied_cannot_be_read() {
+        let (group, capacity) = (GroupId::default(), NodeMemoryCapacity::default());
+        let replica =
+            SharedReplicaState::new(group, AppliedReplicaState::default(), DiskIoThreadMode::Runtime, capacity, 1_000);
+        let apply = || {
+            let _content = replica.write_content();
+            panic!("in the middle of an entry");
+        };
+        catch_unwind(AssertUnwindSafe(apply)).expect_err("it panics");
+        catch_unwind(AssertUnwindSafe(|| replica.read_content().clone())).expect_err("a snapshot would keep it");
+    }
 
     #[test]
     fn watch_history_has_a_gap_where_a_snapshot_was_installed() {

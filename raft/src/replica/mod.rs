@@ -16,9 +16,11 @@
 //! - A linearizable read looks up only after a round that began after it (5): see [`read`].
 //! - Snapshot, floor and purge move in the order that keeps a pair of snapshot and log (2): see
 //!   [`snapshots`].
+//! - Whatever halts a replica shows in [`Shard::failure`], for which its node ends.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard};
 use std::time::Duration;
 
@@ -87,7 +89,7 @@ use self::write::eviction::EvictionBudgetAndReadTracker;
 use self::write::headroom::MemoryHeadroom;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
-use crate::sys::runtime::{self, Task, watch};
+use crate::sys::runtime::{self, PanicRecord, Task, watch};
 use crate::wal::{GroupLog, GroupsDueForSnapshot};
 
 type RaftMetricsReceiver =
@@ -185,6 +187,8 @@ struct ShardInner {
     snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
     snapshot_queue: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
+    /// Watches these tasks and openraft's.
+    panics: PanicRecord,
 }
 
 impl fmt::Debug for ShardInner {
@@ -220,7 +224,11 @@ impl Shard {
             snapshot_queue: parts.snapshot_queue.clone(),
         };
         let config = Arc::new(openraft_config(timers, restart_guard)?);
-        let raft = Raft::new(me.0, config, network.clone(), RaftLogStore(log.clone()), machine)
+        let panics = PanicRecord::default();
+        let starting = Box::pin(Raft::new(me.0, config, network.clone(), RaftLogStore(log.clone()), machine));
+        let raft = panics
+            .clone()
+            .watch(starting)
             .await
             .map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
         let counts = Arc::new(ShardCounters::default());
@@ -233,7 +241,6 @@ impl Shard {
             parts.pacer,
             (Arc::clone(&eviction), network.clone()),
         );
-        let suspend_detector = SuspendDetector::new(time.system_clock());
         let shard = Self {
             inner: Arc::new(ShardInner {
                 group,
@@ -266,11 +273,10 @@ impl Shard {
                 snapshot_requests,
                 snapshot_queue: parts.snapshot_queue.clone(),
                 tasks: Mutex::default(),
+                panics,
             }),
         };
-        shard.attach_task(runtime::spawn(propose_loop.run()));
-        shard.attach_task(runtime::spawn(LeaderLeaseChecker { shard: shard.clone(), suspend_detector }.run()));
-        shard.attach_task(runtime::spawn(read::read_index::run_read_index_loop(shard.clone())));
+        shard.spawn(propose_loop.run());
         shard.spawn_background_tasks(parts.pressure, askers);
         Ok(shard)
     }
@@ -280,19 +286,19 @@ impl Shard {
         pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
         askers: mpsc::Receiver<snapshots::compaction::SnapshotRequestWaiter>,
     ) {
-        self.attach_task(runtime::spawn(read::stale::run_staleness_refresher(self.clone())));
-        self.attach_task(runtime::spawn(self.inner.restart_guard.enable_elections_on_expiry(self.clone())));
-        self.attach_task(runtime::spawn(time::run_expiry_tick_loop(self.clone())));
-        self.attach_task(runtime::spawn(self.clone().announce_leadership_changes()));
-        self.attach_task(runtime::spawn(counts::count_leader_changes(self.clone())));
-        self.attach_task(runtime::spawn(election::campaign::run_fast_failover(self.clone())));
-        self.attach_task(runtime::spawn(snapshots::compaction::cut_off_laggards_if_log_full(
-            self.clone(),
-            pressure.clone(),
-        )));
+        let suspend_detector = SuspendDetector::new(self.time().system_clock());
+        self.spawn(LeaderLeaseChecker { shard: self.clone(), suspend_detector }.run());
+        self.spawn(read::read_index::run_read_index_loop(self.clone()));
+        self.spawn(read::stale::run_staleness_refresher(self.clone()));
+        self.spawn(self.inner.restart_guard.enable_elections_on_expiry(self.clone()));
+        self.spawn(time::run_expiry_tick_loop(self.clone()));
+        self.spawn(self.clone().announce_leadership_changes());
+        self.spawn(counts::count_leader_changes(self.clone()));
+        self.spawn(election::campaign::run_fast_failover(self.clone()));
+        self.spawn(snapshots::compaction::cut_off_laggards_if_log_full(self.clone(), pressure.clone()));
         let turns = self.inner.snapshot_queue.clone();
-        self.attach_task(runtime::spawn(snapshots::compaction::run_compaction(self.clone(), turns, pressure, askers)));
-        self.attach_task(runtime::spawn(self.clone().run_heartbeat_loop()));
+        self.spawn(snapshots::compaction::run_compaction(self.clone(), turns, pressure, askers));
+        self.spawn(self.clone().run_heartbeat_loop());
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -377,9 +383,13 @@ impl Shard {
         state.vote.is_none() && state.last.is_none()
     }
 
+    /// Returns why the replica no longer works, whatever ended it.
     pub(crate) fn halt_reason(&self) -> Option<String> {
         if let Some(why) = self.inner.replica.halt_reason() {
             return Some(why.to_owned());
+        }
+        if let Some(message) = self.inner.panics.message() {
+            return Some(format!("one of its tasks has panicked: {message}"));
         }
         match &self.inner.metrics.borrow_watched().running_state {
             Ok(()) => None,
@@ -387,8 +397,14 @@ impl Shard {
         }
     }
 
+    /// Returns why the replica has halted, unless it was told to stop.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.halt_reason().filter(|_| !self.inner.replica.is_stopped.load(Ordering::SeqCst))
+    }
+
     /// Stops the replica. Pending commands get no reply.
     pub(crate) async fn stop(&self) {
+        self.inner.replica.is_stopped.store(true, Ordering::SeqCst);
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
         }
@@ -403,14 +419,9 @@ impl Shard {
         join_all(tasks).await;
     }
 
-    /// Ends `task` when the shard stops.
-    pub(crate) fn attach_task(&self, task: Task<()>) {
-        self.lock_tasks().push(task);
-    }
-
-    /// Returns what one of the tasks given to [`Shard::attach_task`] panicked with, if one did.
-    pub(crate) fn task_panic_message(&self) -> Option<String> {
-        runtime::reap_tasks_returning_panic(&mut self.lock_tasks())
+    /// Runs a task until the replica stops. If it panics, the replica has halted.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.lock_tasks().push(runtime::spawn(self.inner.panics.clone().watch(task)));
     }
 
     fn lock_tasks(&self) -> MutexGuard<'_, Vec<Task<()>>> {

@@ -125,11 +125,11 @@ impl Node {
     }
 
     /// Resolves when the node must stop: its disk failed, its peers found its directory out of
-    /// date, or a task panicked. Also when it was removed from the cluster: see [`Node::is_removed`].
+    /// date, a replica halted or a task panicked. Also when it was removed from the cluster: see [`Node::is_removed`].
     pub async fn wait_for_failure(&self) -> String {
         let mut failed = self.inner.ctx.tasks.watch_failure();
         loop {
-            self.inner.check_task_panics();
+            self.inner.check_for_failures();
             match timeout(TASK_CHECK_INTERVAL, failed.wait_for(Option::is_some)).await {
                 Ok(Ok(reason)) => return reason.unwrap_or_default(),
                 Ok(Err(_closed)) => std::future::pending().await,
@@ -314,17 +314,14 @@ impl NodeInner {
         table.has_cluster_map() && assigned.all(|shard| self.replicas.get(*shard).is_some())
     }
 
-    /// Fails the node if a task has panicked. It would otherwise look healthy while it never
-    /// reconnects or never saves a snapshot.
-    fn check_task_panics(&self) {
+    /// Fails the node if a replica has halted or a task has panicked. It would otherwise look alive while it does not
+    /// serve a shard, or never reconnects.
+    fn check_for_failures(&self) {
+        // These come first, since other tasks may panic at what a halted replica has left.
+        self.replicas.fail_node_if_halted();
         self.ctx.tasks.reap_finished();
         if let Some(why) = self.ctx.transport().dead_background_task_error() {
             self.ctx.tasks.signal_fatal_node_error(format!("a transport task has exited: {why}"));
-        }
-        for shard in self.replicas.all() {
-            if let Some(why) = shard.task_panic_message() {
-                self.ctx.tasks.signal_fatal_node_error(format!("a task of {} has exited: {why}", shard.group()));
-            }
         }
     }
 }

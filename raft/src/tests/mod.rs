@@ -44,6 +44,7 @@ mod eviction;
 mod failover;
 mod feed;
 mod forwarding;
+mod halts;
 mod headroom;
 mod heavy;
 mod membership;

@@ -68,7 +68,7 @@ fn replica_opens_once_its_disk_recovers() {
 }
 
 #[test]
-fn permanently_unopenable_replica_reports_advice() {
+fn permanently_unopenable_replica_ends_the_node_with_advice() {
     let unfit = [
         (io::ErrorKind::Unsupported, "start this node with the build that wrote it"),
         (io::ErrorKind::InvalidData, "start a new node on an empty directory"),
@@ -78,11 +78,22 @@ fn permanently_unopenable_replica_reports_advice() {
             let unreadable = Some((ShardId(4), kind));
             bootstrap_with_odd_host(&mut hosts, &fabric, SimHostOptions { unreadable, ..SimHostOptions::default() })
                 .await;
-            let why = hosts[2].wait_for_unready_reason("shard s4 cannot be opened: ").await;
-            assert!(why.contains(advice), "{why}");
-            hosts[2].unreadable.lock().expect("nobody panics").take();
-            sleep(Duration::from_secs(5)).await;
-            assert_eq!(hosts[2].node.why_not_ready(), Some(why), "it is not tried again");
+            let why = timeout(PATIENCE, hosts[2].node.wait_for_failure()).await.expect("it gives up");
+            assert!(why.contains("shard s4 cannot be opened: ") && why.contains(advice), "{why}");
+        });
+    }
+}
+
+#[test]
+fn lasting_disk_error_ends_the_node_unless_the_disk_is_only_full() {
+    for (kind, ends) in [(io::ErrorKind::Other, true), (io::ErrorKind::StorageFull, false)] {
+        with_hosts(1, |mut hosts, fabric| async move {
+            bootstrap_one_shard(&hosts).await;
+            let odd = SimHostOptions { unreadable: Some((SHARD, kind)), ..SimHostOptions::default() };
+            let disk = hosts.remove(0).crash().await;
+            let host = start_host_with_options(&fabric, 0, disk, &host_address(0), odd).await.expect("it starts");
+            let why = timeout(Duration::from_secs(120), host.node.wait_for_failure()).await.ok();
+            assert_eq!(why.is_some_and(|why| why.contains("check the disk")), ends, "{kind}");
         });
     }
 }

@@ -108,9 +108,8 @@ impl LocalMembershipReconciler {
         }
         let membership = Arc::clone(self);
         self.ctx.tasks.add(runtime::spawn(async move {
-            match membership.replicas.repair_from_peer(&assignment).await {
-                Ok(shard) => membership.spawn_map_tasks(&shard),
-                Err(error) => membership.ctx.tasks.signal_fatal_node_error(error.to_string()),
+            if let Some(shard) = membership.replicas.open_or_repair(&assignment).await {
+                membership.spawn_map_tasks(&shard);
             }
         }));
         Ok(())
@@ -118,16 +117,14 @@ impl LocalMembershipReconciler {
 
     /// Spawns the tasks that live as long as the replica of the meta shard.
     fn spawn_map_tasks(self: &Arc<Self>, meta: &Shard) {
-        meta.attach_task(runtime::spawn(follow_cluster_map(Arc::clone(self), meta.clone())));
+        meta.spawn(follow_cluster_map(Arc::clone(self), meta.clone()));
         let (membership, shard) = (Arc::clone(self), meta.clone());
-        meta.attach_task(runtime::spawn(
-            async move { members::run_raft_membership_reconciler(&membership, &shard).await },
-        ));
-        meta.attach_task(runtime::spawn(controller::run_membership_controller(Arc::clone(self), meta.clone())));
+        meta.spawn(async move { members::run_raft_membership_reconciler(&membership, &shard).await });
+        meta.spawn(controller::run_membership_controller(Arc::clone(self), meta.clone()));
         let (membership, shard) = (Arc::clone(self), meta.clone());
-        meta.attach_task(runtime::spawn(async move {
+        meta.spawn(async move {
             join(membership.scrubber.run(), membership.scrubber.close_when_diverged(&shard)).await;
-        }));
+        });
     }
 
     /// Closes the replica of a cluster whose bootstrap was abandoned.
@@ -244,7 +241,6 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
 
 /// Opens a replica, activates its group and reconciles its members, while the map lists it and it has not diverged.
 async fn run_replica(membership: Arc<LocalMembershipReconciler>, assignment: ReplicaAssignment) -> GroupId {
-    // A failure is noted for this shard; the others go on.
     let opened = membership.replicas.open_or_repair(&assignment).await;
     let serving = async {
         let Some(shard) = opened else { return std::future::pending().await };

@@ -3,6 +3,9 @@
 //!
 //! Two replicas on one log would vote twice, so each group has a single opener: the holder of the
 //! join lock for the meta shard, and the task that follows the map for all others.
+//!
+//! A replica that the map puts here is open, or is being opened or rebuilt. If it halts, or there is no hope that it
+//! opens, the node ends: only then do a service manager and an operator notice.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,13 +26,17 @@ use crate::replica::log_time::PeerClockSamples;
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::read::linearizable::ReadBatch;
 use crate::replica::snapshots::compaction::SnapshotQueue;
+use crate::replica::snapshots::fetch::SnapshotFetchError;
 use crate::replica::snapshots::{RecoveredShardState, ShardRecoveryError, ShardSnapshots, fetch};
 use crate::replica::time::ShardClock;
 use crate::replica::write::capacity::NodeMemoryCapacity;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::{Shard, ShardOpenParams, ShardStartError};
+use crate::snapshot::SnapshotError;
+use crate::sys::disk::is_disk_full_or_out_of_fds;
 use crate::transport::bootstrap::BootstrapClaim;
+use crate::transport::peer::PeerHandle;
 
 mod log_owners;
 mod memory;
@@ -43,6 +50,10 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// The first pause before opening is retried after a disk error.
 const REOPEN_BACKOFF_MIN: Duration = Duration::from_millis(500);
 const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// How long disk errors may last, other than a lack of space or descriptors, before the node ends.
+const REOPEN_PATIENCE: Duration = Duration::from_secs(60);
+/// How long all peers may be connected and offer no snapshot. They may be loading their own.
+const REPAIR_PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenReplicaError {
@@ -51,6 +62,11 @@ pub(crate) enum OpenReplicaError {
     /// The log here is of a later replica of this node than the map has: a newer map will say so.
     #[error("the map is older than the log")]
     StaleMap,
+    #[error(
+        "its snapshots are lost, and no other replica has one; nothing was changed; bootstrap a new cluster on empty \
+         directories, and run `steadfast restore` with a backup"
+    )]
+    NoCopy,
     /// Retrying would not help.
     #[error(
         "{0}; start the node again, and if that does not help, start a new one on an empty \
@@ -205,26 +221,47 @@ impl LocalReplicas {
         }
     }
 
-    /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried while the map
-    /// lists it here. `None`: it will not open.
+    pub(crate) fn fail_node_if_halted(&self) {
+        for shard in self.all() {
+            if let Some(why) = shard.failure() {
+                let advice = "its log is kept; start the node again, and if it halts again, report the log lines above";
+                self.fail_node(shard.group().shard, &format!("has halted: {why}; {advice}"));
+            }
+        }
+    }
+
+    fn fail_node(&self, shard: ShardId, what: &str) {
+        self.ctx.tasks.signal_fatal_node_error(format!("the replica of shard {shard} {what}"));
+    }
+
+    /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried for a while. `None`: the map no
+    /// longer lists it here, or it cannot be opened and the node ends.
     pub(crate) async fn open_or_repair(&self, assignment: &ReplicaAssignment) -> Option<Shard> {
         let ReplicaAssignment { group, me, .. } = *assignment;
-        let mut pause = REOPEN_BACKOFF_MIN;
+        let (mut pause, mut give_up_at) = (REOPEN_BACKOFF_MIN, None);
         loop {
             let why = match self.try_open_or_repair(assignment).await {
                 Ok(shard) => return Some(shard),
-                Err(OpenReplicaError::Storage(ShardRecoveryError::Io { source, .. })) => source.to_string(),
+                Err(OpenReplicaError::Storage(ShardRecoveryError::Io { source, .. }))
+                    if is_disk_full_or_out_of_fds(&source)
+                        || Instant::now() < *give_up_at.get_or_insert(Instant::now() + REOPEN_PATIENCE) =>
+                {
+                    source.to_string()
+                }
                 Err(error @ OpenReplicaError::StaleMap) => error.to_string(),
                 Err(error) => {
-                    tracing::error!(%group, %error, "the replica cannot be opened");
-                    self.lock_unopened().insert(group.shard, format!("cannot be opened: {error}"));
+                    let what = format!("cannot be opened: {error}");
+                    self.fail_node(group.shard, &what);
+                    self.lock_unopened().insert(group.shard, what);
                     return None;
                 }
             };
             tracing::warn!(%group, %why, "the replica cannot be opened yet");
             let note = format!("cannot be opened yet: {why}; check the disk; retrying");
             self.lock_unopened().insert(group.shard, note);
-            if tokio::time::timeout(pause, self.ctx.wait_until_unlisted(group, me)).await.is_ok() {
+            if group.shard == ShardId::META {
+                tokio::time::sleep(pause).await;
+            } else if tokio::time::timeout(pause, self.ctx.wait_until_unlisted(group, me)).await.is_ok() {
                 self.lock_unopened().remove(&group.shard);
                 return None;
             }
@@ -271,13 +308,21 @@ impl LocalReplicas {
     }
 
     /// Fetches a snapshot from whichever peer has one, then opens the replica.
-    pub(crate) async fn repair_from_peer(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
+    async fn repair_from_peer(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
         let group = assignment.group;
         let log = self.ctx.directory.wal().group_log(group);
         let snapshots = ShardSnapshots::new(group, Arc::clone(&self.ctx.io.snapshots), log.clone());
+        let others: Vec<_> = assignment.replicas.iter().filter(|replica| **replica != assignment.me).collect();
+        let mut last_hope = Instant::now();
         while group.shard == ShardId::META || self.ctx.routing_table().lists_replica(group, assignment.me) {
-            for to in assignment.replicas.iter().filter(|replica| **replica != assignment.me) {
-                let Some(peer) = self.ctx.transport().peer(to.node()) else { continue };
+            if others.is_empty() || REPAIR_PATIENCE < last_hope.elapsed() {
+                return Err(OpenReplicaError::NoCopy);
+            }
+            for &to in &others {
+                let Some(peer) = self.ctx.transport().peer(to.node()).filter(PeerHandle::is_connected) else {
+                    last_hope = Instant::now();
+                    continue;
+                };
                 match fetch::fetch_snapshot(&snapshots, &peer, *to, log.state().purged).await {
                     Ok(position) => {
                         tracing::warn!(%group, %position, from = %peer.node_id(), "snapshot fetched");
@@ -286,6 +331,9 @@ impl LocalReplicas {
                         }
                     }
                     Err(error) => {
+                        if let SnapshotFetchError::Snapshot(SnapshotError::Io(source)) = error {
+                            return Err(ShardRecoveryError::Io { group, source }.into());
+                        }
                         tracing::warn!(%group, from = %peer.node_id(), %error, "no snapshot yet");
                     }
                 }

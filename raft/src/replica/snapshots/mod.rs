@@ -267,8 +267,10 @@ impl ShardSnapshots {
         let Some(position) = lock(&self.ready).take() else { return Ok(None) };
         match self.open_at(position).await {
             Ok(data) => Ok(Some(to_raft_snapshot(data)?)),
-            Err(SnapshotError::Io(error)) => Err(error),
-            Err(SnapshotError::Damaged { .. }) => Ok(None),
+            Err(error) => {
+                tracing::warn!(group = %self.group, %error, "the newest snapshot cannot be opened");
+                Ok(None)
+            }
         }
     }
 

@@ -24,10 +24,12 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
 pub mod freezer;
+mod panics;
 mod threads;
 pub mod watch;
 
 use self::freezer::SimProcessFreezer;
+pub(crate) use self::panics::PanicRecord;
 pub(crate) use self::threads::current_thread;
 pub use self::threads::{RuntimeHandlePool, RuntimeThreadsGuard};
 
@@ -65,7 +67,10 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    <SeededRuntime as AsyncRuntime>::spawn(future)
+    match SimProcessFreezer::current() {
+        Some(freezer) => SeededTokio::spawn(freezer.run(future)),
+        None => SeededTokio::spawn(future),
+    }
 }
 
 /// Removes finished tasks from the list. Returns the message if one panicked, since its work is no longer
@@ -94,7 +99,7 @@ impl fmt::Debug for SeededRuntime {
     }
 }
 
-/// Like [`SeededTokio`], except for the watch channels and [`SimProcessFreezer`] support.
+/// Like [`SeededTokio`], except for the watch channels, [`PanicRecord`] and [`SimProcessFreezer`] support.
 impl AsyncRuntime for SeededRuntime {
     type JoinError = <SeededTokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Task<T>;
@@ -113,10 +118,7 @@ impl AsyncRuntime for SeededRuntime {
         F: Future + OptionalSend + 'static,
         F::Output: OptionalSend + 'static,
     {
-        match SimProcessFreezer::current() {
-            Some(freezer) => SeededTokio::spawn(freezer.run(future)),
-            None => SeededTokio::spawn(future),
-        }
+        spawn(PanicRecord::current().watch(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
