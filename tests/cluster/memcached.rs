@@ -18,7 +18,7 @@ fn restart(cluster: &mut ProcessCluster, ports: &[SocketAddr; 3]) {
 }
 
 /// Takes and returns lines that end in `|`.
-fn exchange(port: SocketAddr, lines: &str) -> String {
+pub(crate) fn exchange(port: SocketAddr, lines: &str) -> String {
     let (mut stream, mut responses) = (TcpStream::connect(port).expect("it listens"), String::new());
     stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
     stream.write_all(format!("{lines}quit|").replace('|', "\r\n").as_bytes()).expect("it reads");

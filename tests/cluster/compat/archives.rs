@@ -3,6 +3,8 @@
 //! Nodes 1 and 2 replay the second round of writes from their logs, and node 3 has it in its snapshots. Their hashes
 //! must agree, so a change in how an old entry is applied fails here even where no client would see it yet.
 //!
+//! Since 0.3 the archive of the stopped nodes also has a backup of the same data.
+//!
 //! With `STEADFAST_TEST_WRITE=1`, a release that has no archives yet gets them from its program.
 
 use std::fs::{self, File};
@@ -13,8 +15,9 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::contents::{self, ClusterContents};
-use super::releases::{PastRelease, V0_1, V0_2, run_checked};
-use super::session::{CompatClient, enable_0_2_features};
+use super::coordination::assert_sessions_go_on;
+use super::releases::{PastRelease, V0_1, V0_2, V0_3, run_checked};
+use super::session::{CompatClient, enable_features};
 use super::writes::{AuthHeadersByLogin, CompatDataWriter};
 use crate::eventually;
 use crate::harness::{ProcessCluster, STEADY};
@@ -25,6 +28,7 @@ use crate::stops::STOP_MAX;
 const SHARDS: u32 = 3;
 const EXPECTED: &str = "expected.json";
 const LOGINS: &str = "logins.json";
+const BACKUP: &str = "backup";
 
 #[test]
 fn data_of_release_0_1_opens_unchanged() {
@@ -36,13 +40,22 @@ fn data_of_release_0_2_opens_unchanged() {
     check_release_archives(V0_2);
 }
 
+#[test]
+fn data_and_backup_of_release_0_3_open_unchanged() {
+    check_release_archives(V0_3);
+    check_backup_restores(V0_3);
+}
+
+fn archive_path(release: PastRelease, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{}-{name}.tar.xz", release.version))
+}
+
 fn check_release_archives(release: PastRelease) {
     // The ports are part of the data, so one such cluster runs on a machine at a time.
     let lock = File::open(std::env::temp_dir()).expect("there is a temporary directory");
     lock.lock().expect("files can be locked");
     for (name, signal) in [("stopped", Signal::TERM), ("killed", Signal::KILL)] {
-        let name = format!("tests/released/{}-{name}.tar.xz", release.version);
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+        let archive = archive_path(release, name);
         if !archive.exists() && std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
             record_archive(release, signal, &archive);
         }
@@ -56,9 +69,7 @@ fn archived_node(release: PastRelease, root: &Path, index: u16, program: PathBuf
     let mut node = NodeProcess::new(root, &format!("data{index}"), STEADY);
     let address = |offset| SocketAddr::from((Ipv4Addr::LOCALHOST, PORTS_RECORDED.start + offset));
     (node.http, node.peer, node.program) = (address(index), address(10 + index), program);
-    if release.has_redis() {
-        enable_0_2_features(&mut node, root);
-    }
+    enable_features(release, &mut node, root);
     node
 }
 
@@ -68,15 +79,41 @@ fn check_archive_opens(release: PastRelease, archive: &Path) {
         (0..3).map(|index| archived_node(release, root, index, PROGRAM.into())).collect()
     });
     cluster.wait_ready();
-    let read = |name| fs::read(cluster.root.path().join(name)).expect("the archive has it");
-    let mut expected: ClusterContents = serde_json::from_slice(&read(EXPECTED)).expect("JSON");
-    // The archives of 0.2.0 also say that their replicas agreed.
-    expected.retain(|name, _| !name.starts_with("replicas of shard"));
-    let logins: AuthHeadersByLogin = serde_json::from_slice(&read(LOGINS)).expect("JSON");
+    let (expected, logins) = read_expected(cluster.root.path());
     let mut session = CompatClient::open(&cluster.nodes[0]);
     session.run_cli("cluster wait --for healthy --timeout 60s");
     contents::assert_same_contents(&expected, &contents::read_contents(&mut session, &logins));
     cluster.assert_replicas_equal();
+    if release.has_sessions() {
+        assert_sessions_go_on(&mut session);
+        cluster.assert_replicas_equal();
+    }
+}
+
+/// Restores into one node, with another number of shards.
+fn check_backup_restores(release: PastRelease) {
+    let archive = archive_path(release, "stopped");
+    let cluster = ProcessCluster::start_with_nodes(|root| {
+        run_checked(Command::new("tar").arg("-xJf").arg(archive).args([BACKUP, EXPECTED, LOGINS]).current_dir(root));
+        let mut node = NodeProcess::new(root, "restored", STEADY);
+        enable_features(release, &mut node, root);
+        vec![node]
+    });
+    let cluster = cluster.into_bootstrapped(SHARDS - 1);
+    let (expected, logins) = read_expected(cluster.root.path());
+    let mut session = CompatClient::open(&cluster.nodes[0]);
+    session.run_cli(&format!("restore {}", cluster.root.path().join(BACKUP).display()));
+    let found = contents::read_contents(&mut session, &logins);
+    let [expected, found] = [expected, found].map(contents::without_cluster_state);
+    contents::assert_same_contents(&expected, &found);
+}
+
+fn read_expected(root: &Path) -> (ClusterContents, AuthHeadersByLogin) {
+    let read = |name| fs::read(root.join(name)).expect("the archive has it");
+    let mut expected: ClusterContents = serde_json::from_slice(&read(EXPECTED)).expect("JSON");
+    // The archives of 0.2.0 also say that their replicas agreed.
+    expected.retain(|name, _| !name.starts_with("replicas of shard"));
+    (expected, serde_json::from_slice(&read(LOGINS)).expect("JSON"))
 }
 
 fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
@@ -97,6 +134,11 @@ fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
 
     writer.write_round(&mut session, "new");
     let expected = contents::read_contents(&mut session, &writer.logins);
+    let mut files = vec!["data0", "data1", "data2", EXPECTED, LOGINS];
+    if release.has_sessions() && signal == Signal::TERM {
+        session.run_cli(&format!("backup -f {}", cluster.root.path().join(BACKUP).display()));
+        files.push(BACKUP);
+    }
     drop(session);
     cluster.assert_replicas_equal();
     snapshot_shards(&cluster.nodes[2], SHARDS);
@@ -111,7 +153,7 @@ fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
     let mut tar = Command::new("tar");
     // A dictionary that reaches from one node's log to the next.
     tar.env("XZ_OPT", "--lzma2=preset=3,dict=128MiB").current_dir(root);
-    run_checked(tar.arg("-cJf").arg(archive).args(["data0", "data1", "data2", EXPECTED, LOGINS]));
+    run_checked(tar.arg("-cJf").arg(archive).args(files));
 }
 
 /// Has a node snapshot the meta shard and so many others.

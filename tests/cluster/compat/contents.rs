@@ -1,4 +1,4 @@
-//! Everything that a client can see of a cluster: each key by its name in hex, and the settings.
+//! Everything that a client can see of a cluster: each key by its name in hex, the settings and the sessions.
 //!
 //! The archives hold this as `expected.json`, so its shape is fixed. A later release may add fields to an object;
 //! whatever has names of the user's choice is therefore a sorted list.
@@ -7,13 +7,23 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 
+use super::coordination::{EPHEMERAL_PREFIX, read_sessions};
 use super::session::{CompatClient, as_list, as_text, decode_latin1, key_url_path};
 use super::writes::{AuthHeadersByLogin, ROUNDS};
 
 pub(super) type ClusterContents = Map<String, Value>;
 
 pub(super) fn read_contents(session: &mut CompatClient, logins: &AuthHeadersByLogin) -> ClusterContents {
-    let mut contents = read_keys(session);
+    let mut contents = read_keys(session, "");
+    if session.has_sessions() {
+        contents.extend(read_sessions(session));
+        for db in 1..16 {
+            session.redis(&format!("SELECT {db}"));
+            let keys = read_keys(session, &format!("&db={db}"));
+            contents.extend(keys.into_iter().map(|(name, seen)| (format!("{name}@{db}"), seen)));
+        }
+        session.redis("SELECT 0");
+    }
     if session.has_redis() {
         contents.extend(read_settings(session));
         for (name, login) in logins {
@@ -23,6 +33,14 @@ pub(super) fn read_contents(session: &mut CompatClient, logins: &AuthHeadersByLo
             contents.insert(format!("computed {round}"), read_derived_values(session, round));
         }
     }
+    contents
+}
+
+/// Leaves out what a restore does not keep: revisions, sessions and their keys.
+pub(super) fn without_cluster_state(mut contents: ClusterContents) -> ClusterContents {
+    contents.retain(|name, _| !name.starts_with("session ") && !name.starts_with(&to_hex(EPHEMERAL_PREFIX.as_bytes())));
+    let is_key = |name: &str| name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'@');
+    contents.iter_mut().filter(|(name, _)| is_key(name)).for_each(|(_, seen)| seen[1] = Value::Null);
     contents
 }
 
@@ -37,7 +55,7 @@ pub(super) fn assert_same_contents(expected: &ClusterContents, found: &ClusterCo
             let [was, is] = [was, is].map(Value::to_string);
             let same = was.chars().zip(is.chars()).take_while(|(a, b)| a == b).count();
             let around = |it: &str| -> String { it.chars().skip(same.saturating_sub(40)).take(100).collect() };
-            format!("{name}: expected {}, found {}", around(&was), around(&is))
+            format!("{name:.100}: expected {}, found {}", around(&was), around(&is))
         })
     });
     let differences: Vec<_> = differences.collect();
@@ -57,16 +75,17 @@ fn values_match(expected: &Value, found: &Value) -> bool {
     }
 }
 
-fn read_keys(session: &mut CompatClient) -> ClusterContents {
+fn read_keys(session: &mut CompatClient, db_query: &str) -> ClusterContents {
     let (mut contents, mut cursor) = (ClusterContents::new(), String::new());
     loop {
-        let page = session.http_request("GET", &format!("/v1/kv?limit=500{cursor}"), b"").json();
+        let page = session.http_request("GET", &format!("/v1/kv?limit=500{db_query}{cursor}"), b"").json();
         for item in as_list(&page["items"]) {
             let key = match item["key64"].as_str() {
                 Some(key) => BASE64_URL_SAFE_NO_PAD.decode(key).expect("base64"),
                 None => as_text(&item["key"]).into(),
             };
             let mut seen = match item["type"].as_str() {
+                None | Some("string") if session.has_sessions() => read_item(session, &key, &item["revision"]),
                 None | Some("string") => read_string(session, &key),
                 Some(kind) => {
                     vec![kind.into(), item["revision"].clone(), read_collection(session, &key, kind)]
@@ -86,6 +105,13 @@ fn read_string(session: &mut CompatClient, key: &[u8]) -> Vec<Value> {
     let response = session.http_request("GET", &key_url_path(key), b"");
     let expires = response.header("steadfast-expires-in").is_some();
     vec![to_hex(&response.body).into(), response.header("etag").into(), expires.into()]
+}
+
+/// Reads a string with memcached's flags, whatever the length of its key.
+fn read_item(session: &mut CompatClient, key: &[u8], revision: &Value) -> Vec<Value> {
+    let [value, item] = ["GET", "MC.GET"].map(|name| session.redis_args(&[name, &decode_latin1(key)]));
+    let flags_and_marks: String = as_text(&item).chars().take(6).collect();
+    vec![value, revision.clone(), flags_and_marks.into()]
 }
 
 fn read_collection(session: &mut CompatClient, key: &[u8], kind: &str) -> Value {
@@ -115,7 +141,8 @@ fn read_collection(session: &mut CompatClient, key: &[u8], kind: &str) -> Value 
                 group
             });
             stream["groups"] = groups.collect();
-            stream.retain(|name, _| !name.starts_with("radix-"));
+            // Producers are forgotten in time.
+            stream.retain(|name, _| !name.starts_with("radix-") && !name.ends_with("-tracked"));
             stream.into()
         }
         "MBbloom--" => {

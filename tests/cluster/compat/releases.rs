@@ -17,11 +17,17 @@ pub(super) struct PastRelease {
 
 pub(super) const V0_1: PastRelease = PastRelease { version: "0.1.0", commit: "45b3849" };
 pub(super) const V0_2: PastRelease = PastRelease { version: "0.2.0", commit: "d2ea9de" };
+pub(super) const V0_3: PastRelease = PastRelease { version: "0.3.0", commit: "9d04e47" };
 
 impl PastRelease {
     /// Returns whether it has more than strings over HTTP: the Redis port, users and namespaces.
     pub(super) fn has_redis(self) -> bool {
         self != V0_1
+    }
+
+    /// Returns whether it has what came with 0.3: databases, sessions, backups, the memcached port and more.
+    pub(super) fn has_sessions(self) -> bool {
+        ![V0_1, V0_2].contains(&self)
     }
 
     /// Returns the path of its program, which is unpacked or built the first time.

@@ -1,4 +1,4 @@
-//! A client of one node, by HTTP, the Redis protocol and the command line.
+//! A client of one node, by HTTP, the Redis and memcached protocols, and the command line.
 //!
 //! Bytes are Latin-1 text here, in commands and in replies, so that any of them fit into JSON.
 
@@ -11,7 +11,7 @@ use std::process::Command;
 use redis_protocol::resp2::types::OwnedFrame;
 use serde_json::Value;
 
-use super::releases::run_checked;
+use super::releases::{PastRelease, run_checked};
 use crate::http::{TestHttpClient, TestHttpResponse};
 use crate::process::{NodeProcess, free_address};
 use crate::redis::RedisTextClient;
@@ -19,16 +19,24 @@ use crate::redis::RedisTextClient;
 /// The token of these clusters. It is part of the recorded data, and protects nothing else.
 const TOKEN: &str = "the-token-of-these-test-clusters";
 const REDIS_ENV: &str = "STEADFAST_REDIS";
+const MEMCACHED_ENV: &str = "STEADFAST_MEMCACHED";
 
-/// Gives a node what releases since 0.2 have: a token, a Redis port, and so little memory that it evicts.
-pub(super) fn enable_0_2_features(node: &mut NodeProcess, root: &Path) {
+/// Gives a node what a release has: since 0.2 a token, a Redis port, and so little memory that it evicts; since 0.3 a
+/// memcached port, and room for a value that is logged in pieces.
+pub(super) fn enable_features(release: PastRelease, node: &mut NodeProcess, root: &Path) {
+    if !release.has_redis() {
+        return;
+    }
+    if release.has_sessions() {
+        node.environment.push((MEMCACHED_ENV, free_address().to_string().into()));
+    }
     let file = root.join("token");
     fs::write(&file, TOKEN).expect("a temporary directory");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("it is there");
     node.token = Some(TOKEN);
     node.environment.extend([
         ("STEADFAST_TOKEN_FILE", file),
-        ("STEADFAST_MEMORY_MAX", "4MiB".into()),
+        ("STEADFAST_MEMORY_MAX", if release.has_sessions() { "12MiB" } else { "4MiB" }.into()),
         (REDIS_ENV, free_address().to_string().into()),
     ]);
 }
@@ -37,19 +45,27 @@ pub(super) fn enable_0_2_features(node: &mut NodeProcess, root: &Path) {
 pub(super) struct CompatClient {
     pub(super) http: TestHttpClient,
     redis_client: Option<RedisTextClient>,
+    memcached: Option<SocketAddr>,
     program: PathBuf,
     environment: Vec<(&'static str, PathBuf)>,
 }
 
 impl CompatClient {
     pub(super) fn open(node: &NodeProcess) -> Self {
-        let redis_client = node.environment.iter().find(|(name, _)| *name == REDIS_ENV);
-        let redis_client = redis_client.map(|(_, address)| {
-            RedisTextClient::connect(address.to_string_lossy().parse::<SocketAddr>().expect("an address").port())
-        });
+        let address_in = |variable| {
+            let (_, address) = node.environment.iter().find(|(name, _)| *name == variable)?;
+            Some(address.to_string_lossy().parse::<SocketAddr>().expect("an address"))
+        };
+        let redis_client = address_in(REDIS_ENV).map(|address| RedisTextClient::connect(address.port()));
         let mut environment = node.environment.clone();
         environment.push(("STEADFAST_ENDPOINTS", format!("http://{}", node.http).into()));
-        let mut session = Self { http: node.client(), redis_client, program: node.program.clone(), environment };
+        let mut session = Self {
+            http: node.client(),
+            redis_client,
+            memcached: address_in(MEMCACHED_ENV),
+            program: node.program.clone(),
+            environment,
+        };
         if session.has_redis() {
             session.redis(&format!("AUTH {TOKEN}"));
         }
@@ -58,6 +74,19 @@ impl CompatClient {
 
     pub(super) fn has_redis(&self) -> bool {
         self.redis_client.is_some()
+    }
+
+    /// Whether the node has the features of 0.3.
+    pub(super) fn has_sessions(&self) -> bool {
+        self.memcached.is_some()
+    }
+
+    /// Sends lines that end in `|` on a new connection to the memcached port, and returns those of its responses.
+    #[track_caller]
+    pub(super) fn memcached(&self, lines: &str) -> String {
+        let login = format!("set login 0 0 {}|default {TOKEN}|", "default ".len() + TOKEN.len());
+        let responses = crate::memcached::exchange(self.memcached.expect("the node has that port"), &(login + lines));
+        responses.strip_prefix("STORED|").expect("it logs in").to_owned()
     }
 
     /// Sends an HTTP request, which must succeed.
@@ -102,6 +131,13 @@ impl CompatClient {
         for command in commands {
             self.read_reply().unwrap_or_else(|error| panic!("{command:.200}: {error}"));
         }
+    }
+
+    /// Runs commands between `MULTI` and `EXEC`, and returns their replies. All must succeed.
+    #[track_caller]
+    pub(super) fn redis_transaction(&mut self, commands: impl IntoIterator<Item = String>) -> Value {
+        self.redis_pipeline(["MULTI".to_owned()].into_iter().chain(commands));
+        self.redis("EXEC")
     }
 
     pub(super) fn send_redis(&mut self, words: &[&str]) {
@@ -151,4 +187,9 @@ pub(super) fn as_text(value: &Value) -> &str {
 #[track_caller]
 pub(super) fn as_list(value: &Value) -> &[Value] {
     value.as_array().unwrap_or_else(|| panic!("not a list: {value}"))
+}
+
+/// Returns an argument, or several, for each number.
+pub(super) fn join_args(numbers: std::ops::Range<usize>, word: impl Fn(usize) -> String) -> String {
+    numbers.map(word).collect::<Vec<_>>().join(" ")
 }

@@ -1,6 +1,7 @@
 //! Rolling upgrades from each release to this build, and rollbacks.
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 
@@ -8,10 +9,10 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::archives::snapshot_shards;
-use super::contents;
-use super::releases::{PastRelease, V0_1, V0_2};
-use super::session::{CompatClient, enable_0_2_features};
-use super::writes::{CompatDataWriter, join_args};
+use super::releases::{PastRelease, V0_1, V0_2, V0_3};
+use super::session::{CompatClient, enable_features, join_args};
+use super::writes::CompatDataWriter;
+use super::{across_shards, contents};
 use crate::bulk::file_fingerprints;
 use crate::harness::{ProcessCluster, SMALL, STEADY};
 use crate::http::TestHttpResponse;
@@ -40,6 +41,12 @@ fn release_0_1_is_upgraded_under_load() {
 #[ignore = "needs release 0.2.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
 fn release_0_2_is_upgraded_under_load() {
     upgrade_under_load(V0_2);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn release_0_3_is_upgraded_under_load() {
+    upgrade_under_load(V0_3);
 }
 
 fn upgrade_under_load(release: PastRelease) {
@@ -80,30 +87,67 @@ fn upgrade_under_load(release: PastRelease) {
     cluster.assert_replicas_equal();
 }
 
-/// Replicas of two builds apply the same log here, so their hashes differ if this build logs or applies anything that
-/// the release does not know.
 #[test]
 #[ignore = "needs release 0.2.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
 fn release_0_2_and_this_build_apply_redis_writes_identically() {
-    let (old, new) = (&V0_2.binary_path(), Path::new(PROGRAM));
+    check_mixed_cluster(start_mixed_cluster(V0_2), V0_2, |session| match session.try_redis("MSETNX a 1 b 2") {
+        Ok(stored) => stored == 1,
+        Err(refused) => {
+            assert!(refused.starts_with("CROSSSLOT") && refused.ends_with("once all nodes run 0.3"), "{refused}");
+            false
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs release 0.3.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
+fn release_0_3_and_this_build_apply_all_writes_identically() {
+    let cluster = start_mixed_cluster(V0_3);
+    // The node that coordinates, that of the first shard, and that of the second.
+    for leaders in
+        [[NEW, NEW, NEW], [NEW, NEW, OLD], [NEW, OLD, OLD], [OLD, OLD, OLD], [OLD, OLD, NEW], [OLD, NEW, NEW]]
+    {
+        (0..).zip(leaders).for_each(|(shard, leader)| transfer_leaders_to(&cluster, shard..=shard, leader));
+        for asked in [NEW, OLD] {
+            println!("nodes {leaders:?} lead, node {asked} is asked");
+            across_shards::check_requests(&mut CompatClient::open(&cluster.nodes[asked]));
+            cluster.assert_replicas_equal();
+        }
+    }
+    check_mixed_cluster(cluster, V0_3, |session| session.memcached("flush_all 86400|") == "OK|");
+}
+
+/// Starts three nodes of a release, and replaces one with this build. Leaders then stay where they are put.
+fn start_mixed_cluster(release: PastRelease) -> ProcessCluster {
+    let (old, new) = (&release.binary_path(), Path::new(PROGRAM));
     let node = |root: &Path, index: usize| {
         let mut node = NodeProcess::new(root, &format!("n{}", index + 1), STEADY);
         old.clone_into(&mut node.program);
-        enable_0_2_features(&mut node, root);
+        enable_features(release, &mut node, root);
         node
     };
     let cluster = ProcessCluster::start_with_nodes(|root| (0..3).map(|index| node(root, index)).collect());
     let mut cluster = cluster.into_bootstrapped(SHARDS_MIXED);
     restart_as_build(&mut cluster, NEW, new);
     CompatClient::open(&cluster.nodes[OLD]).run_cli("placement pause");
+    cluster
+}
+
+/// Replicas of two builds apply the same log here, so their hashes differ if this build logs or applies anything that
+/// the release does not know. `uses_new_feature` tries one that needs the upgrade, and says whether it was accepted.
+fn check_mixed_cluster(
+    mut cluster: ProcessCluster,
+    release: PastRelease,
+    uses_new_feature: impl Fn(&mut CompatClient) -> bool,
+) {
+    let (old, new) = (&release.binary_path(), Path::new(PROGRAM));
     for (leader, asked) in [(NEW, NEW), (NEW, OLD), (OLD, NEW)] {
         println!("node {leader} leads, node {asked} is asked");
         transfer_all_leaders_to(&cluster, leader);
         check_all_removals(&cluster, &cluster.nodes[asked]);
     }
-    let across_shards = |cluster: &ProcessCluster| CompatClient::open(&cluster.nodes[NEW]).try_redis("MSETNX a 1 b 2");
-    let refused = across_shards(&cluster).expect_err("old replicas could not apply it");
-    assert!(refused.starts_with("CROSSSLOT") && refused.ends_with("once all nodes run 0.3"), "{refused}");
+    let is_upgraded = |cluster: &ProcessCluster| uses_new_feature(&mut CompatClient::open(&cluster.nodes[NEW]));
+    assert!(!is_upgraded(&cluster), "old replicas could not apply it");
     let mut writer = CompatDataWriter::default();
     for (round, leader) in [("old", OLD), ("new", NEW)] {
         transfer_all_leaders_to(&cluster, leader);
@@ -121,7 +165,7 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
     cluster.nodes[1].environment.push(("STEADFAST_HOLD_UPGRADE", "true".into()));
     (0..3).for_each(|node| restart_as_build(&mut cluster, node, new));
     transfer_all_leaders_to(&cluster, 0);
-    across_shards(&cluster).expect_err("the upgrade is held");
+    assert!(!is_upgraded(&cluster), "the upgrade is held");
     restart_as_build(&mut cluster, 2, old);
     let finish = |cluster: &ProcessCluster| {
         cluster.client(0).send("POST", "/v1/cluster/finish-upgrade", &[], b"").map(|it| it.status).ok()
@@ -131,7 +175,7 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
     finish_upgrade(&mut cluster, |cluster| eventually("it is finished", || (finish(cluster)? == 200).then_some(())));
     let found = contents::read_contents(&mut CompatClient::open(&cluster.nodes[OLD]), &writer.logins);
     contents::assert_same_contents(&expected, &found);
-    assert_eq!(across_shards(&cluster), Ok(json!(1)));
+    assert!(is_upgraded(&cluster));
     check_all_removals(&cluster, &cluster.nodes[OLD]);
 }
 
@@ -226,8 +270,12 @@ fn finish_upgrade(cluster: &mut ProcessCluster, replace_last: impl FnOnce(&mut P
 }
 
 fn transfer_all_leaders_to(cluster: &ProcessCluster, node: usize) {
+    transfer_leaders_to(cluster, 0..=SHARDS_MIXED, node);
+}
+
+fn transfer_leaders_to(cluster: &ProcessCluster, shards: RangeInclusive<u32>, node: usize) {
     let (json, to) = ([("Content-Type", "application/json")], json!({ "to": node + 1 }));
-    for shard in 0..=SHARDS_MIXED {
+    for shard in shards {
         let target = format!("/v1/shards/{shard}/transfer-leader");
         eventually("the leadership moves", || {
             let response = cluster.client(node).send("POST", &target, &json, to.to_string().as_bytes());

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
-use super::session::{CompatClient, as_list, as_text, key_url_path};
+use super::across_shards;
+use super::coordination::CoordinationWriter;
+use super::session::{CompatClient, as_list, as_text, join_args, key_url_path};
 use crate::eventually;
 
 /// In an archive, the first is in the snapshots and the second only in the log.
@@ -25,6 +27,7 @@ pub(super) struct CompatDataWriter {
     pub(super) logins: AuthHeadersByLogin,
     /// Miss leases: the key, and the lease.
     leases: Vec<(String, String)>,
+    coordination: CoordinationWriter,
 }
 
 impl CompatDataWriter {
@@ -38,6 +41,10 @@ impl CompatDataWriter {
                 write_collections(session, round, target);
             }
             self.write_leases(session, round);
+        }
+        if session.has_sessions() {
+            across_shards::write_round(session, round);
+            self.coordination.write_round(session, round);
         }
         write_strings(session);
     }
@@ -157,12 +164,13 @@ fn write_namespaces_functions(session: &mut CompatClient, r: &str) {
 /// Writes more than the nodes and the namespaces hold, and reads some of it again. Then it makes room, so that nothing
 /// more is evicted.
 fn cause_evictions(session: &mut CompatClient, round: &str) {
+    let bytes = if session.has_sessions() { 150_000 } else { 50_000 };
     for n in 0..120 {
-        session.redis(&format!("SET filler/{n} {}", "f".repeat(50_000)));
+        session.redis(&format!("SETRANGE filler/{n} {bytes} f"));
         session.redis(&format!("GET filler/{}", n / 8));
     }
     let kept = session.redis(&format!("EXISTS {}", join_args(0..120, |n| format!("filler/{n}"))));
-    assert!(kept.as_u64() < Some(120), "6 MB fit into 4 MiB");
+    assert!(kept.as_u64() < Some(120), "more was kept than fits");
     session.redis_pipeline((0..120).filter(|n| n % 10 != 0).map(|n| format!("DEL filler/{n}")));
     for policy in POLICIES {
         for namespace in ROUNDS.into_iter().filter(|it| round == "new" || *it == round) {
@@ -251,9 +259,4 @@ fn write_streams(session: &mut CompatClient, k: &str, r: &str, target: &str) {
     session.redis(&format!("XAUTOCLAIM {k}stream {target} dee 0 0 COUNT 4"));
     session.redis(&format!("XGROUP CREATE {k}empty-stream {r} $ MKSTREAM"));
     session.redis(&format!("COPY {k}stream {k}copied-stream REPLACE"));
-}
-
-/// Returns an argument, or several, for each number.
-pub(super) fn join_args(numbers: std::ops::Range<usize>, word: impl Fn(usize) -> String) -> String {
-    numbers.map(word).collect::<Vec<_>>().join(" ")
 }
