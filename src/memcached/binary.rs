@@ -123,8 +123,7 @@ fn parse_extras(request: &mut MemcachedRequest, mut extras: &[u8]) {
         }
         _ => {}
     }
-    // Clients send a negative one in two's complement.
-    request.expiry = extras.try_get_i32().ok().map(|seconds| Expiry(seconds.into()));
+    request.expiry = extras.try_get_u32().ok().map(|seconds| Expiry(seconds.into()));
 }
 
 /// A response up to its value.

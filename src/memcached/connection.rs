@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, Revision, ValueMetadata};
+use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::paged::ReplyPart;
 use steadfast_state::commands::string::memcached::Item;
@@ -27,9 +27,6 @@ use crate::resp::{
     RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_login_deadline,
     yield_if_batch_is_full,
 };
-
-const DELAYED_FLUSH: MemcachedError =
-    MemcachedError::Invalid("a flush cannot be delayed, and nothing was deleted; send it without a delay");
 
 /// The permissions of the Redis commands that do the same.
 const FLUSH: CommandPermission = CommandPermission::new("FLUSHDB", AclCategory::Keyspace, RequiredAccess::Write);
@@ -269,9 +266,7 @@ impl MemcachedSession {
                 response = Response::Error(MemcachedError::TooLarge);
             }
             // A client that does not wait for replies would go on to read the value that it believes replaced.
-            Response::Error(error @ (MemcachedError::Failed(_) | MemcachedError::Unauthenticated))
-                if request.is_quiet && request.format == Format::Text =>
-            {
+            Response::Error(error) if request.is_quiet && request.format == Format::Text && error.is_refusal() => {
                 out.put_raw(error.to_line().as_bytes());
                 self.must_close = true;
             }
@@ -353,10 +348,7 @@ impl MemcachedSession {
                 self.port.authenticator.audit.record_denial(&stranger, "auth", "none");
                 Response::Error(MemcachedError::Unauthenticated)
             }
-            (Command::Flush, _) if request.expiry.is_some_and(|Expiry(delay)| 0 < delay) => {
-                Response::Error(DELAYED_FLUSH)
-            }
-            (Command::Flush, _) => self.flush().await.map_or_else(Response::from, |()| Response::Done),
+            (Command::Flush, _) => self.flush(request.expiry).await.map_or_else(Response::from, |()| Response::Done),
             (Command::Stats, _) => {
                 let permission = if request.key == "reset" { RESET_STATS } else { READ_STATS };
                 let allowed = self.login.node.authorize(|rights| rights.check_access(&permission, []));
@@ -381,16 +373,38 @@ impl MemcachedSession {
         }
     }
 
-    async fn flush(&self) -> Result<(), Failure> {
+    async fn flush(&self, delay: Option<Expiry>) -> Result<(), Failure> {
         self.login.node.authorize(|rights| rights.check_access(&FLUSH, [&b""[..]]))?;
-        let mut change = self.port.authenticator.audit.begin_change(&self.login.actor, "flush_all".to_owned());
-        let flushed = flush_keys(&self.port, Some(Database::ZERO)).await;
+        let (node, now) = (&self.port.node, self.port.node.cluster_time());
+        let delay_ms = delay.map_or(0, |delay| delay.ms_after(now.0));
+        let what =
+            if delay_ms == 0 { "flush_all".to_owned() } else { format!("flush_all {}", delay_ms.div_ceil(1_000)) };
+        let mut change = self.port.authenticator.audit.begin_change(&self.login.actor, what);
+        let flushed = if delay_ms == 0 {
+            self.flush_now().await
+        } else {
+            let scheduled = node.schedule_flush(LogTime(now.0 + delay_ms), self.port.deadline()).await;
+            scheduled.map_err(|error| self.port.request_error_to_redis_error(&error, None, true))
+        };
         change.outcome = match &flushed {
             Ok(()) => "applied",
             Err(failure) if failure.kind() == FailureKind::OutcomeUnknown => "unknown",
             Err(_) => "not_applied",
         };
         flushed
+    }
+
+    /// As in memcached, this takes the place of a delayed flush.
+    async fn flush_now(&self) -> Result<(), Failure> {
+        let (port, node) = (&self.port, &self.port.node);
+        let replaced = node.scheduled_flush(port.deadline()).await;
+        let replaced = replaced.map_err(|error| port.request_error_to_redis_error(&error, None, true))?;
+        flush_keys(port, Some(Database::ZERO)).await?;
+        let Some(time) = replaced else { return Ok(()) };
+        node.cancel_flush(time, port.deadline()).await.map_err(|error| {
+            let why = format!("the keys are deleted, but the delayed flush may still run: {error}; send it again");
+            Failure::new(FailureKind::OutcomeUnknown, why)
+        })
     }
 }
 

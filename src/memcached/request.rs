@@ -224,18 +224,22 @@ impl MemcachedRequest {
 impl Expiry {
     pub(super) fn parse(word: &[u8]) -> Option<Self> {
         // Far beyond any date, and still a time in milliseconds.
-        parse_number::<i64>(word).filter(|seconds| *seconds < 1 << 48).map(Self)
+        parse_number::<i64>(word).map(|seconds| Self(seconds.min(1 << 48)))
     }
 
     /// Returns it as the nearest time that a lease can last.
     pub(super) fn lease_ms(self, now_ms: u64) -> u64 {
-        let ms = match self.0 {
-            ..0 => 0,
-            0 => u64::MAX,
+        let ms = if self.0 == 0 { u64::MAX } else { self.ms_after(now_ms) };
+        ms.clamp(1, limits::LEASE_MS_MAX)
+    }
+
+    /// Returns how long after `now_ms` it is: 0 if it has passed, or is 0 itself.
+    pub(super) fn ms_after(self, now_ms: u64) -> u64 {
+        match self.0 {
+            ..=0 => 0,
             seconds @ 1..=RELATIVE_EXPIRY_S_MAX => 1_000 * seconds.unsigned_abs(),
             at_s => (1_000 * at_s.unsigned_abs()).saturating_sub(now_ms),
-        };
-        ms.clamp(1, limits::LEASE_MS_MAX)
+        }
     }
 }
 

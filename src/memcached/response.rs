@@ -64,6 +64,14 @@ impl From<Failure> for MemcachedResponse {
 }
 
 impl MemcachedError {
+    /// Whether the request is sound, and this cluster's limits, users or health keep it from running.
+    pub(super) fn is_refusal(&self) -> bool {
+        match self {
+            Self::TooLarge | Self::Unauthenticated | Self::WrongCredentials | Self::Failed(_) => true,
+            Self::UnknownCommand | Self::Invalid(_) | Self::NotNumeric => false,
+        }
+    }
+
     /// Returns its line in the text and meta protocols. Clients match on memcached's wording.
     pub(super) fn to_line(&self) -> String {
         let (kind, message) = match self {

@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_cli::api::activity::ClientProtocol;
 use steadfast_codec::limits::RequestLimits;
-use steadfast_codec::types::{Database, TtlMs};
+use steadfast_codec::types::{Database, ReleaseVersion, TtlMs};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime::spawn;
@@ -70,8 +70,12 @@ impl MemcachedTestClient {
 
     /// Returns the status and the body of the response to a binary request.
     async fn run_binary(&mut self, opcode: u8, key: &str, value: &str) -> (u8, String) {
+        self.run_packet(packet(opcode, b"", key.as_bytes(), value.as_bytes())).await
+    }
+
+    async fn run_packet(&mut self, request: Vec<u8>) -> (u8, String) {
         let noop = packet(0x0a, b"", b"", b"");
-        let requests = [packet(opcode, b"", key.as_bytes(), value.as_bytes()), noop.clone()].concat();
+        let requests = [request, noop.clone()].concat();
         let response = self.exchange(&requests, &[&[0x81], &noop[1..]].concat()).await;
         (response[7], String::from_utf8_lossy(&response[24..response.len() - 24]).into_owned())
     }
@@ -104,6 +108,90 @@ fn expiry_is_seconds_up_to_thirty_days_and_a_unix_time_beyond() {
         client.check("mg a t|mg b|mg c|mg d|mg e t|", "HD t2592000|EN|HD|EN|HD t-1|").await;
         sleep(Duration::from_secs(101)).await;
         client.check("mg a|mg c|", "HD|EN|").await;
+    });
+}
+
+#[test]
+fn expiry_after_2038_holds_in_every_command() {
+    with_node(1, async |node| {
+        let port = open_port(&node, None);
+        let [mut text, mut binary] = [(); 2].map(|()| MemcachedTestClient::connect(&port));
+        let assert_expires_at = async |client: &mut MemcachedTestClient, at_s: u32, after: &str| {
+            let found = client.run("mg k t|ms k 1|1|").await;
+            let left_s = found.strip_prefix("HD t").and_then(|it| it.split(['|', ' ']).next()?.parse::<u64>().ok());
+            let off_s = left_s.map(|left_s| (node.wall_ms() / 1_000 + left_s).abs_diff(at_s.into()));
+            assert!(off_s.is_some_and(|off_s| off_s <= 1), "{after}: {found}");
+        };
+        for at_s in [1 << 31, u32::MAX - 1] {
+            let stores = "set k 0 @ 1|1|,ms k 1 T@|1|,touch k @|,gat @ k|,mg k T@|,md k I T@|,ma k T@|,md k|ma k N@|";
+            for lines in stores.replace('@', &at_s.to_string()).split(',') {
+                text.run(lines).await;
+                assert_expires_at(&mut text, at_s, lines).await;
+            }
+            // Set, replace, touch and both forms of gat; then add, incr and decr of a missing key.
+            for (opcode, bytes_before) in [(1, 4), (3, 4), (0x1c, 0), (0x1d, 0), (0x23, 0), (2, 4), (5, 16), (6, 16)] {
+                if [2, 5, 6].contains(&opcode) {
+                    text.check("md k|", "HD|").await;
+                }
+                let extras = [&vec![0; bytes_before][..], &at_s.to_be_bytes()].concat();
+                let value: &[u8] = if bytes_before == 4 { b"1" } else { b"" };
+                assert_eq!(binary.run_packet(packet(opcode, &extras, b"k", value)).await.0, 0);
+                assert_expires_at(&mut text, at_s, &format!("opcode {opcode}")).await;
+            }
+        }
+        text.check("set far 0 9000000000000000000 1 noreply|v|mg far v|", "VA 1|v|").await;
+    });
+}
+
+/// Runs a test once the cluster's release allows delayed flushes.
+fn with_delayed_flushes(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
+    with_node(shards, async |node| {
+        while node.cluster_release() < ReleaseVersion::V0_4 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        test(open_port(&node, None)).await;
+    });
+}
+
+#[test]
+fn delayed_flush_deletes_all_that_was_stored_before_its_time() {
+    for shards in [1, 6] {
+        with_delayed_flushes(shards, async |port| {
+            let [mut client, mut binary] = [(); 2].map(|()| MemcachedTestClient::connect(&port));
+            for form in 0..4 {
+                client.check("ms a 0||", "HD|").await;
+                match form {
+                    0 => client.check("flush_all 10|", "OK|").await,
+                    1 => client.check("flush_all 10 noreply|", "").await,
+                    2 => client.check(&format!("flush_all {}|", port.node.wall_ms() / 1_000 + 10), "OK|").await,
+                    _ => assert_eq!(binary.run_packet(packet(0x08, &10_u32.to_be_bytes(), b"", b"")).await.0, 0),
+                }
+                sleep(Duration::from_millis(8_900)).await;
+                client.check("ms b 0||mg a|", "HD|HD|").await;
+                sleep(Duration::from_millis(1_100)).await;
+                client.check("ms c 0||mg a|mg b|", "HD|EN|EN|").await;
+                sleep(Duration::from_secs(20)).await;
+                client.check("md c|", "HD|").await;
+            }
+            // This one finds nothing to delete.
+            client.check("flush_all 1|", "OK|").await;
+            sleep(Duration::from_secs(2)).await;
+            client.check("ms a 0||mg a|", "HD|HD|").await;
+        });
+    }
+}
+
+#[test]
+fn later_flush_replaces_a_delayed_one() {
+    with_delayed_flushes(3, async |port| {
+        let mut client = MemcachedTestClient::connect(&port);
+        for (second, after_10_s, after_30_s) in [("20", "HD|", "EN|"), ("0", "HD|", "HD|"), ("1", "EN|", "EN|")] {
+            client.check(&format!("flush_all 5|flush_all {second}|ms a 0||"), "OK|OK|HD|").await;
+            sleep(Duration::from_secs(10)).await;
+            client.check("mg a|", after_10_s).await;
+            sleep(Duration::from_secs(20)).await;
+            client.check("mg a|", after_30_s).await;
+        }
     });
 }
 
@@ -178,6 +266,10 @@ fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
         let long_key = format!("set {} 0 0 9|flush_all|", "k".repeat(251));
         client.check(&long_key, "CLIENT_ERROR bad command line format|").await;
         client.check("get a b|", "VALUE b 0 1|v|END|").await;
+        // Only a `set` leaves no old value behind, and so may fail unseen.
+        let quietly = |command| store(command).replacen('|', " noreply|", 1);
+        client.check(&quietly("set a"), "").await;
+        assert_eq!(client.run(&quietly("replace b")).await, error);
     });
 }
 
@@ -275,6 +367,8 @@ fn text_and_sasl_logins_get_the_rights_of_their_users() {
         let log_in = |words: &str| format!("set auth 0 0 {}|{words}|", words.len());
         let mut client = MemcachedTestClient::connect(&port);
         client.check("get a b|ms k 1|v|flush_all|stats|", &"CLIENT_ERROR unauthenticated|".repeat(4)).await;
+        let before_login = MemcachedTestClient::connect(&port).run("set app:k 0 0 1 noreply|v|").await;
+        assert_eq!(before_login, "CLIENT_ERROR authentication failure|");
         client.check(&log_in("writer wrong"), "CLIENT_ERROR authentication failure|").await;
         client.check(&(log_in("writer writer") + "set app:k 0 0 1|v|"), "STORED|STORED|").await;
         let denied = "CLIENT_ERROR NOPERM this user has no permissions to access one of the keys used as arguments|";

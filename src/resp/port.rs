@@ -195,7 +195,7 @@ impl RedisPortState {
     }
 
     /// Returns the error reply for a command on this slot. A read-only command never has an unknown outcome.
-    pub(super) fn request_error_to_redis_error(
+    pub(crate) fn request_error_to_redis_error(
         &self,
         error: &RequestError,
         slot: Option<Slot>,

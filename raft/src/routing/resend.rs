@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::types::{BootNumber, LogPosition, NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
@@ -28,6 +28,7 @@ use steadfast_state::entry::tag::{WriteId, WriteTag};
 use tokio::time::Instant;
 
 use super::RequestRouter;
+use super::cross_shard::queue::RequestOrigin;
 use super::forward::{expect_tag, request_tag, response_tag};
 use super::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
@@ -127,6 +128,20 @@ impl RequestRouter {
         self.find_leader(attempt.target, age_max, attempt.deadline).await
     }
 
+    /// Runs the flush that is scheduled for `time`, as the leader of shard 0, which is `meta`. Its outcome needs no
+    /// question: the map shows it.
+    pub(crate) async fn commit_scheduled_flush(
+        &self,
+        meta: &Shard,
+        request: &WriteRequest,
+        time: LogTime,
+        deadline: Instant,
+    ) -> AttemptResult<()> {
+        let pending = self.pending_writes.begin(self.ctx.node_id(), ShardId::META);
+        let tag = TermTag { term: meta.leadership().term, tag: pending.tag };
+        self.coordinate(meta, request, RequestOrigin { tag, scheduled_flush: Some(time) }, deadline).await.map(drop)
+    }
+
     /// Sends a write once. If no answer comes, finds out what became of it.
     pub(super) async fn attempt_tagged(
         &self,
@@ -185,7 +200,8 @@ impl ShardRequest for TaggedWrite<&WriteRequest> {
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         if self.shard == ShardId::META {
-            return Box::pin(router.coordinate(shard, self.request, self.tag, deadline)).await;
+            let origin = RequestOrigin { tag: self.tag, scheduled_flush: None };
+            return Box::pin(router.coordinate(shard, self.request, origin, deadline)).await;
         }
         router.serve_write(shard, self.request, Some(self.tag), deadline).await
     }

@@ -136,6 +136,7 @@ impl Node {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         self.check_calls_supported(calls.iter())?;
         self.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+        self.wait_for_due_flush_to_read(consistency, deadline).await?;
         if self.spans_shards(calls.iter().flat_map(RedisCall::keys), calls.iter()) {
             if let Some(response) = Box::pin(self.read_across_shards(calls, consistency, deadline)).await? {
                 return Ok(response);
@@ -267,6 +268,16 @@ impl Node {
         self.authorize(|rights| rights.in_db(db).has_prefix_for(need, b"").then_some(()).ok_or(denied)).map(drop)
     }
 
+    pub(super) fn prefix_deletion_calls(&self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
+        let args = if ReleaseVersion::V0_3 <= self.cluster_release() {
+            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
+        } else {
+            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
+        };
+        let dbs = self.databases().filter(|it| db.is_none_or(|db| db == *it));
+        dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect()
+    }
+
     async fn delete_prefix_step(
         &self,
         shard: ShardId,
@@ -277,13 +288,7 @@ impl Node {
         self.databases()
             .filter(|it| db.is_none_or(|db| db == *it))
             .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
-        let args = if ReleaseVersion::V0_3 <= self.cluster_release() {
-            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
-        } else {
-            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
-        };
-        let dbs = self.databases().filter(|it| db.is_none_or(|db| db == *it));
-        let calls = dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect();
+        let calls = self.prefix_deletion_calls(db, prefix);
         let (mut sum, mut has_more) = (0, false);
         for output in self.run_on_shard(shard, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };

@@ -11,7 +11,9 @@ use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage
 use steadfast_state::entry::codec::untyped;
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{BatchExecutionContext, Predicate, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::request::{
+    BatchExecutionContext, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
+};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
@@ -50,6 +52,7 @@ impl Node {
         if key.is_extended() {
             Box::pin(self.check_release_0_3(deadline)).await?;
         }
+        self.wait_for_due_flush_to_read(consistency, deadline).await?;
         self.inner
             .router
             .route_and_serve_with_retries(&ReadRequest { query: key, consistency }, self.forwarding, deadline)
@@ -91,6 +94,10 @@ impl Node {
             rights.check_request(request)?;
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
+        // Sessions must be kept alive however long a flush takes.
+        if !matches!(request.commands[..], [KeyCommand::Session(_)]) {
+            self.wait_for_due_flush(deadline).await?;
+        }
         let may_cross_shards =
             request.has_scripts() && ReleaseVersion::V0_3 <= self.cluster_release() && self.can_cross_shards();
         let reports_reads = self.asks_for_script_reads(request);

@@ -252,6 +252,7 @@ impl NodeInner {
         self.spawn(|inner| Node::new(inner).run_session_closing());
         self.spawn(|inner| Node::new(inner).run_key_pruning());
         self.spawn(super::sentinel::run_master_choice);
+        self.spawn(super::flush::run_scheduled_flushes);
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {

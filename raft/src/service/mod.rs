@@ -12,6 +12,7 @@ pub mod cross_shard;
 pub mod cursors;
 pub mod diagnostics;
 pub(crate) mod dispatch;
+mod flush;
 pub mod inspect;
 pub(crate) mod kv;
 pub mod large_replies;

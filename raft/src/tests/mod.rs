@@ -43,6 +43,7 @@ mod deferral;
 mod eviction;
 mod failover;
 mod feed;
+mod flush;
 mod forwarding;
 mod halts;
 mod headroom;
@@ -208,6 +209,8 @@ async fn start_fresh_host(fabric: &SimNetwork, host: usize, odd: SimHostOptions)
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SimHostOptions {
+    /// Each start begins at the same wall time, plus this.
+    later_by_ms: u64,
     /// The shard whose snapshots cannot be read, and what the disk says.
     unreadable: Option<(ShardId, io::ErrorKind)>,
     memory: Option<ProcessMemory>,
@@ -261,7 +264,7 @@ async fn start_host_with_options(
     let seams = NodeIo {
         memory: odd.memory,
         threads: RuntimeHandlePool::default(),
-        clock: Arc::new(SimClock::new(1_800_000_000_000)),
+        clock: Arc::new(SimClock::new(1_800_000_000_000 + odd.later_by_ms)),
         disk,
         net: Arc::new(fabric.host_network(&format!("m{host}"))),
         snapshots: Arc::new(FaultySnapshotStore {

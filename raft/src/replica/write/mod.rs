@@ -7,5 +7,5 @@ pub mod hold;
 pub mod pacer;
 pub mod propose;
 pub mod scripts;
-mod submit;
+pub(crate) mod submit;
 pub mod tags;

@@ -10,7 +10,6 @@ use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::TimestampedLogCommands;
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::tag::{TaggedCommand, encode_tagged_entry};
-use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::machine::MemoryGrowth;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -24,6 +23,13 @@ use crate::replica::Shard;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::types::{EncodedEntry, OpenraftTypeConfig, ProposalCallback};
 use crate::wal::WalReservation;
+
+/// A step of a commit, then what must take effect with it.
+#[derive(Debug)]
+pub(crate) struct HeldEntry {
+    pub commands: Vec<LogCommand>,
+    pub tags: Vec<TaggedCommand>,
+}
 
 impl Shard {
     /// Proposes a command that has a log reservation, and waits for its reply.
@@ -60,16 +66,14 @@ impl Shard {
         tokio::time::timeout_at(deadline, asked).await.ok()?
     }
 
-    /// Proposes a step as the next entry after a hold, alone and without removing any key. Returns whether the state
-    /// has accepted it.
+    /// Proposes the next entry after a hold, without removing any key. Returns whether the state has accepted its step.
     pub(crate) async fn propose_held(
         &self,
         hold: Hold,
-        (step, tags): (TwoPhaseStep, &[TaggedCommand]),
+        HeldEntry { commands, tags }: HeldEntry,
         room: WalReservation,
         deadline: Instant,
     ) -> Result<bool, ProposalError> {
-        let commands = vec![LogCommand::TwoPhase(step)];
         let entry = TimestampedLogCommands { stamp: hold.time, expired_max: 0, eviction: None, commands };
         let (leader, (sender, result)) = (hold.leader, oneshot::channel());
         let done = hold.extend_for_entry().ok_or(ProposalError::NotLeader)?;
@@ -78,11 +82,11 @@ impl Shard {
             drop((done, room));
             drop(sender.send(result));
         }));
-        let write = self.raft().write(EncodedEntry(encode_tagged_entry(tags, &entry)));
+        let write = self.raft().write(EncodedEntry(encode_tagged_entry(&tags, &entry)));
         write.responder(responder).with_leader(leader).await.or(Err(ProposalError::Halted))?;
         let result = tokio::time::timeout_at(deadline, result).await.or(Err(ProposalError::Unconfirmed))?;
         let applied = result.or(Err(ProposalError::Halted))?.map_err(|error| classify_write_error(&error))?;
-        Ok(applied.data.iter().all(|reply| reply.result == LogCommandResult::TwoPhase { is_accepted: true }))
+        Ok(applied.data[0].result == LogCommandResult::TwoPhase { is_accepted: true })
     }
 
     /// Returns what a command would add if it were applied now. It is tried on a copy, off the runtime if it is slow.

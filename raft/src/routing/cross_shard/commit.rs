@@ -8,7 +8,8 @@ use futures_util::future::{join, join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::keyspace::{Interruption, ShardPart};
-use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::entry::tag::TaggedCommand;
 use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
 use tokio::time::{Instant, timeout};
@@ -20,6 +21,7 @@ use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
 use crate::replica::write::propose::ProposalError;
+use crate::replica::write::submit::HeldEntry;
 use crate::replica::write::tags::precomputed_result;
 use crate::routing::RequestRouter;
 use crate::routing::request::ServeAttemptError;
@@ -70,7 +72,7 @@ impl Coordinator<'_> {
         let meta = router.replicas.get(ShardId::META).filter(|meta| router.replicas.is_confirmed_leader(meta));
         let term = meta.as_ref().and_then(Shard::leader_position).map(|position| position.term);
         let is_stale =
-            |it: &mut QueuedRequest| !meta.as_ref().is_some_and(|m| it.tag.is_valid(term, &m.write_outcomes()));
+            |it: &mut QueuedRequest| !meta.as_ref().is_some_and(|m| it.origin.tag.is_valid(term, &m.write_outcomes()));
         for stale in batch.extract_if(.., is_stale) {
             drop(stale.verdict.send(CommitVerdict::Failed(ServeAttemptError::Retry(None))));
         }
@@ -193,20 +195,27 @@ impl Coordinator<'_> {
         let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
         let tags = writers.iter().filter_map(|(queued, ran)| {
             let result = precomputed_result(ran.result.as_ref().ok()?.as_ref().ok()?, &mut room_bytes);
-            Some(TaggedCommand { position: 0, tag: queued.tag.tag, result })
+            Some(TaggedCommand { position: 0, tag: queued.origin.tag.tag, result })
         });
         let tags: Vec<_> = tags.collect();
         let bytes = step.encoded_len() + tags.iter().map(Encode::encoded_len).sum::<usize>();
         let room = self.router.reserve_log(bytes, true).map_err(CommitFailure::Refused)?;
         // Under the hold, a question about a tag either has fenced it, or is answered after this entry.
         let held = meta.hold(ENTRY_TIMEOUT, deadline).await.filter(|(hold, _)| hold.position.term == id.term);
-        let (hold, _) = held.ok_or(CommitFailure::Aborted)?;
-        let is_awaited =
-            |it: &QueuedRequest| it.tag.is_valid(Some(id.term), &meta.write_outcomes()) && it.claim.try_claim();
+        let (hold, content) = held.ok_or(CommitFailure::Aborted)?;
+        let scheduled = content.state.cluster_map().scheduled_flush();
+        let is_awaited = |it: &QueuedRequest| {
+            it.origin.tag.is_valid(Some(id.term), &meta.write_outcomes())
+                && it.origin.scheduled_flush.is_none_or(|time| Some(time) == scheduled)
+                && it.claim.try_claim()
+        };
         if !writers.iter().all(|(queued, _)| is_awaited(queued)) {
             return Err(CommitFailure::Aborted);
         }
-        match meta.propose_held(hold, (step, &tags), room, deadline).await {
+        let ended_flush =
+            writers.iter().find_map(|(queued, _)| queued.origin.scheduled_flush).map(MetaCommand::EndFlush);
+        let commands = [LogCommand::TwoPhase(step)].into_iter().chain(ended_flush.map(LogCommand::Meta)).collect();
+        match meta.propose_held(hold, HeldEntry { commands, tags }, room, deadline).await {
             Ok(true) => Ok(()),
             Ok(false) | Err(ProposalError::NotLeader) => Err(CommitFailure::Aborted),
             Err(_) => Err(CommitFailure::InDoubt),

@@ -13,6 +13,7 @@ use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
 use crate::replica::stages::{StageTerms, StageTicket};
+use crate::replica::write::submit::HeldEntry;
 use crate::routing::RequestRouter;
 use crate::routing::forward::{expect_tag, request_tag, response_tag};
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
@@ -134,7 +135,8 @@ impl ShardRequest for ParticipantRequest {
                 let growth = MemoryGrowth { bytes: *growth_bytes, key_bytes: *grown_key_bytes };
                 router.replicas.check_growth_fits(shard, growth)?;
                 let room = router.reserve_log(step.encoded_len(), false)?;
-                shard.propose_held(hold, (step.clone(), &[]), room, deadline).await == Ok(true)
+                let entry = HeldEntry { commands: vec![LogCommand::TwoPhase(step.clone())], tags: Vec::new() };
+                shard.propose_held(hold, entry, room, deadline).await == Ok(true)
             }
             ParticipantStep::Release { token, confirms } => {
                 let (term, time) = shard.close_stage(*token).map(|hold| (hold.position.term, hold.time)).unzip();

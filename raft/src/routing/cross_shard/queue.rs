@@ -8,7 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_state::commands::cross_shard::keyspace::Interruption;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
@@ -41,11 +41,19 @@ pub(crate) struct CoordinatorQueue {
 #[derive(Debug)]
 pub(super) struct QueuedRequest {
     pub(super) request: Arc<WriteRequest>,
-    pub(super) tag: TermTag,
+    pub(super) origin: RequestOrigin,
     pub(super) needs: BatchNeeds,
     /// The coordinator takes it just before it decides to commit.
     pub(super) claim: ProposalWithdrawalFlag,
     pub(super) verdict: oneshot::Sender<CommitVerdict>,
+}
+
+/// Who wants a request. It commits only while they still do.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::routing) struct RequestOrigin {
+    pub(in crate::routing) tag: TermTag,
+    /// It is the flush that the map has for this time. Its decision takes it off the map.
+    pub(in crate::routing) scheduled_flush: Option<LogTime>,
 }
 
 /// What a request has learnt from its earlier attempts.

@@ -14,7 +14,7 @@ use steadfast_state::entry::request::WriteRequest;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest};
+use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest, RequestOrigin};
 use super::run::BatchRun;
 use crate::node::api::{
     ForwardingMode, FreshnessGuarantee, InflightLimitKind, RequestError, ShardResponse, UnknownOutcomeCause,
@@ -87,17 +87,17 @@ impl RequestRouter {
         &self,
         meta: &Shard,
         request: &WriteRequest,
-        tag: TermTag,
+        origin: RequestOrigin,
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let hold_time = HOLD_TIME_MIN + Duration::from_millis((request.encoded_len() / BYTES_PER_HOLD_MS) as u64);
         let mut needs = BatchNeeds { is_alone: false, hold_time };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
-            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), tag), needs, deadline).await? {
+            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin), needs, deadline).await? {
                 CommitVerdict::Done(result) => {
                     let now = meta.time().current_log_time().unwrap_or_default();
-                    let mut header = self.leader_header(meta, tag.term, Revision(0), now);
+                    let mut header = self.leader_header(meta, origin.tag.term, Revision(0), now);
                     // Shard 0 has no slots, and so no epoch of its own.
                     let table = self.ctx.routing_table();
                     let epochs = table.cluster_map().shards().values().map(|shard| shard.epoch);
@@ -114,7 +114,7 @@ impl RequestRouter {
                     self.wait_for_participant(shard, deadline).await?;
                 }
                 CommitVerdict::Interrupted(Interruption::NeedsFullRun) => {
-                    let (script_time, took) = self.try_slow_scripts(meta, (request, tag), deadline).await?;
+                    let (script_time, took) = self.try_slow_scripts(meta, (request, origin.tag), deadline).await?;
                     attempt = Arc::new(request.clone().with_script_time(script_time));
                     needs = BatchNeeds { is_alone: true, hold_time: needs.hold_time + 2 * took };
                 }
@@ -125,13 +125,14 @@ impl RequestRouter {
     async fn submit_to_coordinator(
         &self,
         meta: &Shard,
-        (request, tag): (Arc<WriteRequest>, TermTag),
+        (request, origin): (Arc<WriteRequest>, RequestOrigin),
         needs: BatchNeeds,
         deadline: Instant,
     ) -> AttemptResult<CommitVerdict> {
         let (started, claim, (sender, verdict)) =
             (Instant::now(), ProposalWithdrawalFlag::default(), oneshot::channel());
-        if !self.coordinator.push(QueuedRequest { request, tag, needs, claim: claim.clone(), verdict: sender }) {
+        let queued = QueuedRequest { request, origin, needs, claim: claim.clone(), verdict: sender };
+        if !self.coordinator.push(queued) {
             return Err(overloaded_error(InflightLimitKind::Proposals));
         }
         match timeout_at(deadline, verdict).await {

@@ -75,6 +75,10 @@ pub enum MetaCommand {
     CompareStates,
     /// Names the node that Sentinel clients are sent to. Ignored unless it has the next epoch. Since 0.4.
     SetSentinelMaster(SentinelMaster),
+    /// Records when database 0 is to be emptied, in place of any other time. Since 0.4, as is the next.
+    ScheduleFlush(LogTime),
+    /// Records that the flush of this time has run, or is not to. Ignored unless that one is scheduled.
+    EndFlush(LogTime),
 }
 
 /// The backup that was last restored into a cluster.

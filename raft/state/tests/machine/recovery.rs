@@ -1,6 +1,6 @@
 //! What backups, restores and recoveries log and store.
 
-use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{Decode, Encode};
 use steadfast_state::entry::meta::{MetaCommand, RestoreRecord};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -38,4 +38,26 @@ fn second_restore_of_one_backup_begins_above_all_revisions_of_the_first() {
     let (backup, now_ms, day_ms) = (Revision(12), 1_800_000_000_000, 24 * 3_600_000);
     let [first, second] = [now_ms, now_ms + day_ms].map(|ms| revision_floor(backup, LogTime(ms)).0);
     assert!(first + 1_000 * day_ms < second && second < 1 << 53);
+}
+
+/// These bytes are on users' disks.
+#[test]
+fn scheduled_flush_matches_golden_bytes_and_lasts_until_it_ends_or_a_restore_begins() {
+    let (mut state, record) = (ShardStateMachine::default(), RestoreRecord { backup: 7, is_complete: false });
+    for (command, hex, scheduled) in [
+        (MetaCommand::Release(ReleaseVersion::V0_4), None, None),
+        (MetaCommand::ScheduleFlush(LogTime(9)), Some("12 0000000000000009"), Some(9)),
+        (MetaCommand::ScheduleFlush(LogTime(8)), None, Some(8)),
+        (MetaCommand::EndFlush(LogTime(9)), Some("13 0000000000000009"), Some(8)),
+        (MetaCommand::EndFlush(LogTime(8)), None, None),
+        (MetaCommand::ScheduleFlush(LogTime(7)), None, Some(7)),
+        (MetaCommand::Restore(record), None, None),
+    ] {
+        assert!(hex.is_none_or(|hex| command.to_bytes() == unhex(hex)), "{command:?}");
+        let commands = vec![LogCommand::Meta(command)];
+        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        let mut loader = SnapshotStateLoader::default();
+        state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+        assert_eq!(loader.finish().expect("it is whole").cluster_map().scheduled_flush(), scheduled.map(LogTime));
+    }
 }

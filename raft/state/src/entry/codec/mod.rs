@@ -161,6 +161,8 @@ layout!(enum MetaCommand, "meta command" {
     15 => RaiseRevision(floor),
     16 => CompareStates,
     17 => SetSentinelMaster(master),
+    18 => ScheduleFlush(time),
+    19 => EndFlush(time),
 });
 layout!(struct RestoreRecord { backup, is_complete });
 layout!(struct SentinelMaster { epoch, node });

@@ -64,6 +64,7 @@ pub struct ClusterMap {
     /// `None`: as many as at bootstrap.
     replica_count: Option<u16>,
     sentinel_master: Option<SentinelMaster>,
+    scheduled_flush: Option<LogTime>,
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
 }
@@ -146,6 +147,11 @@ impl ClusterMap {
         let data_shards = self.shards.values().filter(|record| record.group.shard != ShardId::META);
         let at_bootstrap = || data_shards.map(|it| it.replicas.len()).fold(limits::REPLICAS_MIN as usize, usize::max);
         self.replica_count.map_or_else(at_bootstrap, usize::from)
+    }
+
+    /// Returns when database 0 is to be emptied.
+    pub fn scheduled_flush(&self) -> Option<LogTime> {
+        self.scheduled_flush
     }
 
     pub fn sentinel_master(&self) -> Option<SentinelMaster> {
@@ -249,6 +255,8 @@ impl ClusterMap {
             }
             MetaCommand::Release(release) => self.release < *release,
             MetaCommand::SetEvictionPolicy(policy) => self.eviction != *policy,
+            MetaCommand::ScheduleFlush(time) => self.scheduled_flush != Some(*time),
+            MetaCommand::EndFlush(time) => self.scheduled_flush == Some(*time),
             MetaCommand::SetSentinelMaster(master) => master.epoch == self.sentinel_master.map_or(0, |it| it.epoch) + 1,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
@@ -290,13 +298,16 @@ impl ClusterMap {
             MetaCommand::MembershipChanged { shard, completed, .. } => self.end_membership_change(*shard, *completed),
             MetaCommand::Release(release) => self.release = *release,
             MetaCommand::SetEvictionPolicy(policy) => self.eviction = *policy,
+            MetaCommand::ScheduleFlush(time) => self.scheduled_flush = Some(*time),
+            MetaCommand::EndFlush(_) => self.scheduled_flush = None,
             MetaCommand::SetSentinelMaster(master) => self.sentinel_master = Some(*master),
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
             MetaCommand::Decide { decision, .. } => self.apply_decision(decision, now),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at = Some(*taken_at),
-            MetaCommand::Restore(record) => self.restore = Some(*record),
+            // The cluster was empty, and a flush was not meant for the backup's keys.
+            MetaCommand::Restore(record) => (self.restore, self.scheduled_flush) = (Some(*record), None),
             MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates => {}
         }
     }
