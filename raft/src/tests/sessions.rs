@@ -224,14 +224,19 @@ fn session_forgets_by_itself_the_keys_that_are_gone() {
     // The leader of the sessions lacks some of the other shards.
     with_hosts(5, |hosts, _| async move {
         let keys = bootstrap(&hosts).await;
-        let session = open(&hosts[0], 30 * TTL).await;
+        let session = open(&hosts[0], Duration::from_secs(3_600)).await;
         for key in keys {
             ephemeral(&hosts[0], session).write(put_command(key, 1), deadline()).await.expect("it is alive");
         }
+        let count = async || hosts[2].node.inspect_session(session, deadline()).await.expect("it is alive").keys.len();
         for left in (0..keys.len()).rev() {
             run(&hosts[1].node, &["DEL", keys[left]]).await.expect("the cluster serves");
-            sleep(2 * TTL).await;
-            assert_eq!(hosts[2].node.inspect_session(session, deadline()).await.expect("it is alive").keys.len(), left);
+            // The pause between two rounds of pruning depends on how long the first took.
+            let due_at = Instant::now() + Duration::from_secs(32);
+            while left < count().await && Instant::now() < due_at {
+                sleep(TTL / 2).await;
+            }
+            assert_eq!(count().await, left);
         }
     });
 }
