@@ -178,7 +178,7 @@ fn main() -> ExitCode {
             return client::report_result(backup::export::export_offline(&export, args.client.db), &args.client);
         }
         TopLevelCommand::Client(client::CliCommand::Cluster(ClusterSubcommand::Recover(recover))) => {
-            return client::report_result(backup::recover::recover(&recover), &args.client);
+            return client::run_and_report(backup::recover::recover(&recover, &args.client), &args.client);
         }
         TopLevelCommand::Backup(flags) => return client::run_and_report(flags.run(&args.client), &args.client),
         TopLevelCommand::Restore(flags) => return client::run_and_report(flags.run(&args.client), &args.client),

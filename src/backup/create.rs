@@ -155,6 +155,15 @@ fn back_up_directories(
             ),
         });
     }
+    if let Some(log) = sources.damaged_logs.first() {
+        return Err(CliError::Refused {
+            what: format!("the log in {} is damaged, so the backup might be partial", log.data.display()),
+            advice:
+                "add the directory of another node; `steadfast cluster recover` and `steadfast export --data` save \
+                     what precedes the damage"
+                    .to_owned(),
+        });
+    }
     write(BackupBlock::End).map_err(unwritten)?;
     Ok((writer.finish().map_err(unwritten)?, sources))
 }

@@ -4,6 +4,7 @@
 pub(crate) mod create;
 pub(crate) mod export;
 mod file;
+mod lost_nodes;
 pub(crate) mod recover;
 pub(crate) mod restore;
 mod stopped;

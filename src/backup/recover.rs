@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
-use steadfast_cli::command::CliError;
 use steadfast_cli::command::cluster::RecoverCliArgs;
 use steadfast_cli::command::stderr::print_stderr;
+use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
@@ -19,12 +19,13 @@ use steadfast_raft::node::directory::recovered::{FORMER_DIRECTORY, RecoveredDire
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::machine::ShardStateMachine;
 
+use super::lost_nodes::find_answering;
 use super::stopped::StoppedCluster;
 
 /// How much of a cluster's id must be typed.
 const CONFIRMED_DIGITS_MIN: usize = 8;
 
-pub(crate) fn recover(args: &RecoverCliArgs) -> Result<CliCommandResult, CliError> {
+pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
     let data = &args.data[0];
     let recovered = BackupOutput::Recovered { data: data.clone(), former_files: data.join(FORMER_DIRECTORY) };
     if !args.plan {
@@ -42,6 +43,8 @@ pub(crate) fn recover(args: &RecoverCliArgs) -> Result<CliCommandResult, CliErro
     }
     let cluster = StoppedCluster::open(&args.data, true)?;
     let (mut meta, old) = (cluster.require_meta()?.clone(), cluster.first_node());
+    let (old_map, client) = (Arc::clone(meta.cluster_map()), globals.build_client()?);
+    let answering = || find_answering(&client, &old_map, args.assume_lost);
     let mut id = [0; 16];
     getrandom::fill(&mut id).map_err(|error| unchanged(io::Error::other(error)))?;
     meta.keep_only_node(ClusterId(u128::from_be_bytes(id)), old.node).ok_or_else(|| {
@@ -50,17 +53,43 @@ pub(crate) fn recover(args: &RecoverCliArgs) -> Result<CliCommandResult, CliErro
             "name a member's directory first",
         )
     })?;
-    let sources = cluster.visit_shards(|_, state| Ok(state.key_count())).map_err(unchanged)?;
-    let plan = BackupOutput::RecoveryPlan { cluster: old.cluster.to_string(), sources };
     if args.plan {
-        return Ok(CliCommandResult::Backup(plan));
+        return Ok(CliCommandResult::Backup(plan(&cluster, answering().await)?));
     }
+    check_none_answers(&answering().await)?;
+    let plan = plan(&cluster, Vec::new())?;
     print_stderr(&format!("{}\n", plan.to_table(TerminalStyle::for_stdout(true))));
     confirm(&old.cluster.to_string(), args.confirm.as_deref())?;
+    // A node may have returned while the prompt waited.
+    if args.confirm.is_none() {
+        check_none_answers(&answering().await)?;
+    }
     write_new_cluster(&cluster, meta, data).map_err(unchanged)?;
     drop(cluster);
     move_recovered_files(data).map_err(unfinished)?;
     Ok(CliCommandResult::Backup(recovered))
+}
+
+fn plan(cluster: &StoppedCluster, answering: Vec<String>) -> Result<BackupOutput, CliError> {
+    let mut memory_bytes = 0;
+    let sources = cluster.visit_shards(|_, state| {
+        memory_bytes += state.bytes();
+        Ok(state.key_count())
+    });
+    let (sources, cluster) = (sources.map_err(unchanged)?, cluster.first_node().cluster.to_string());
+    Ok(BackupOutput::RecoveryPlan { cluster, sources, memory_bytes, answering })
+}
+
+fn check_none_answers(answering: &[String]) -> Result<(), CliError> {
+    if answering.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Refused {
+        what: format!("a recovery would make a second cluster beside nodes that run: {}", answering.join("; ")),
+        advice: "if they are a majority, just start this node, or replace it; otherwise stop them, and add their \
+                 directories with --data"
+            .to_owned(),
+    })
 }
 
 fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &Path) -> io::Result<()> {

@@ -1,13 +1,16 @@
 //! Reads the shards of a cluster from the data directories of its stopped nodes.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use steadfast_cli::command::CliError;
-use steadfast_cli::output::offline_export::{OfflineExportSummary, OfflineShardSummary, UnexportedShard};
-use steadfast_codec::types::ShardId;
+use steadfast_cli::output::offline_export::{
+    DamagedLog, OfflineExportSummary, OfflineShardSummary, ShardBeforeDamage, UnexportedShard,
+};
+use steadfast_codec::types::{ShardId, SlotMapEpoch};
 use steadfast_raft::backup::shards_in_order;
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
@@ -23,6 +26,8 @@ pub(super) struct StoppedCluster {
     with_uncommitted: bool,
     /// `None`: no replica of shard 0 can be read.
     pub(super) meta: Option<ShardStateMachine>,
+    /// How many entries of shard 0 a damaged log has lost.
+    meta_lost_entries: u64,
     /// For copies of snapshots.
     _scratch: TempDir,
 }
@@ -49,8 +54,8 @@ impl StoppedCluster {
         let found = most_advanced_replicas(&nodes, with_uncommitted).map_err(unreadable)?.remove(&ShardId::META);
         let meta =
             found.map(|(group, node)| node.read_replica(group, with_uncommitted)).transpose().map_err(unreadable)?;
-        let meta = meta.flatten().map(|read| read.content.state);
-        Ok(Self { nodes, with_uncommitted, meta, _scratch: scratch })
+        let (meta, lost) = meta.flatten().map(|read| (read.content.state, read.lost)).unzip();
+        Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries: lost.unwrap_or(0), _scratch: scratch })
     }
 
     pub(super) fn first_node(&self) -> ClusterAndNodeId {
@@ -73,9 +78,12 @@ impl StoppedCluster {
         let map: Arc<ClusterMap> = self.meta.as_ref().map(|meta| Arc::clone(meta.cluster_map())).unwrap_or_default();
         let unmapped = found.keys().copied().filter(|shard| !map.shards().contains_key(shard));
         let mut summary = OfflineExportSummary::default();
+        let mut lost_entries = BTreeMap::from([(ShardId::META, self.meta_lost_entries)]);
         for shard in shards_in_order(&map).into_iter().chain(unmapped).filter(|shard| *shard != ShardId::META) {
             let read = found.get(&shard).map(|(group, node)| node.read_replica(*group, self.with_uncommitted));
-            let Some(mut read) = read.transpose().map_err(io::Error::other)?.flatten() else {
+            let read = read.transpose().map_err(io::Error::other)?.flatten();
+            // A replica that has not got as far as its slots has nothing, and would never serve.
+            let Some(mut read) = read.filter(|it| SlotMapEpoch(0) < it.content.state.epoch()) else {
                 let nodes = map.current_and_pending_replicas(shard).iter().map(|replica| replica.node().0).collect();
                 summary.missing.push(UnexportedShard { shard: shard.0, nodes });
                 continue;
@@ -83,6 +91,7 @@ impl StoppedCluster {
             if let Some(meta) = &self.meta {
                 read.content.state.apply_part_if_committed(shard, meta);
             }
+            lost_entries.insert(shard, read.lost);
             let as_of_ms = read.content.state.now().0;
             let keys = visit(shard, read.content.state)?;
             summary.keys += keys;
@@ -97,6 +106,19 @@ impl StoppedCluster {
                 with_uncommitted: self.with_uncommitted,
                 damaged: read.damaged,
             });
+        }
+        for node in &self.nodes {
+            let is_read_here = |shard| found.get(shard).is_some_and(|(_, from)| from.path() == node.path());
+            let shards = lost_entries.iter().filter(|(shard, _)| is_read_here(*shard));
+            let shards =
+                Vec::from_iter(shards.map(|(shard, lost)| ShardBeforeDamage { shard: shard.0, lost_entries: *lost }));
+            if let Some(damage) = node.log_damage().filter(|_| !shards.is_empty()) {
+                summary.damaged_logs.push(DamagedLog {
+                    data: node.path().to_owned(),
+                    damage: damage.to_owned(),
+                    shards,
+                });
+            }
         }
         summary.shards.sort_by_key(|it| it.shard);
         summary.missing.sort_by_key(|it| it.shard);

@@ -1,6 +1,7 @@
 //! Backups, restores, and recovery from a lost majority, as an operator types them.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
@@ -138,6 +139,12 @@ fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_ol
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let before = fill(&cluster);
     cluster.assert_replicas_equal();
+    cluster.nodes[2].kill();
+    let recover = "steadfast cluster recover --data n3 --confirm $(steadfast cluster recover --data n3 --plan -o raw)";
+    expect(&cluster, 0, &format!("{recover} --assume-lost"), (9, "n1 answers at"));
+    expect(&cluster, 0, "steadfast cluster recover --data n3 --plan", (0, "WOULD BE REFUSED: n2 answers at"));
+    cluster.nodes[2].start();
+    eventually("it is back", || cluster.nodes[2].responds_ok("/readyz").then_some(()));
     cluster.nodes[..2].iter_mut().for_each(NodeProcess::kill);
     eventually("status points to it", || {
         run(&cluster, 2, "steadfast cluster status").1.contains("cluster recover").then_some(())
@@ -151,8 +158,11 @@ fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_ol
         (0, "users: 1"),
     );
     expect(&cluster, 2, "steadfast cluster recover --data n3 --confirm 12345678", (9, "not confirmed"));
-    let recover = "steadfast cluster recover --data n3 --confirm $(steadfast cluster recover --data n3 --plan -o raw)";
-    expect(&cluster, 2, recover, (0, "the only node of a new cluster"));
+    // A node that hangs still accepts connections.
+    let silent = TcpListener::bind(cluster.nodes[0].peer).expect("its node has stopped");
+    expect(&cluster, 2, recover, (9, "which may be n1"));
+    expect(&cluster, 2, &format!("{recover} --assume-lost"), (0, "the only node of a new cluster"));
+    drop(silent);
     // As if it had been interrupted before its last step.
     expect(&cluster, 2, "mkdir n3/recovered; mv n3/identity n3/recovered", (0, ""));
     cluster.nodes[2].assert_start_fails(&["a recovery was interrupted"]);
@@ -172,4 +182,30 @@ fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_ol
     }
     cluster.nodes[2].stop();
     assert_eq!(cluster.get(3, "shop/1"), Some(b"v".to_vec()));
+}
+
+#[test]
+fn last_copy_with_a_damaged_log_is_saved_up_to_the_damage() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    expect(&cluster, 0, "for value in early MIDDLE late later; do steadfast put $value $value; done", (0, ""));
+    cluster.assert_replicas_equal();
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    for segment in fs::read_dir(cluster.root.path().join("n1/log")).expect("it has a log") {
+        let path = segment.expect("it can be listed").path();
+        let mut bytes = fs::read(&path).expect("it can be read");
+        if let Some(at) = bytes.windows(6).take(4 << 20).position(|it| it == b"MIDDLE") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).expect("it can be written");
+        }
+    }
+    cluster.nodes[0].assert_start_fails(&["is damaged", "if this is the last copy"]);
+    expect(&cluster, 0, "steadfast backup --data n1 -f all", (9, "save what precedes the damage"));
+    expect(&cluster, 0, "steadfast backup --data n1 --data n2 --uncommitted -f all", (0, "backed up 4 keys"));
+    let (exit, export) = run(&cluster, 0, "steadfast export --data n1 --uncommitted");
+    assert!(exit != 0 && export.contains("early") && !export.contains("\"late") && export.contains("LOST"), "{export}");
+    let recover = "steadfast cluster recover --data n1 --confirm $(steadfast cluster recover --data n1 --plan -o raw)";
+    expect(&cluster, 0, recover, (0, "entries are LOST"));
+    cluster.nodes[0].start();
+    eventually("it serves", || cluster.nodes[0].responds_ok("/readyz").then_some(()));
+    assert_eq!([cluster.get(0, "early"), cluster.get(0, "late")], [Some(b"early".to_vec()), None]);
 }

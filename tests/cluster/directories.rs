@@ -79,7 +79,7 @@ fn a_deleted_log_is_refused() {
     for file in fs::read_dir(&log).expect("a log") {
         fs::remove_file(file.expect("a log").path()).expect("a segment");
     }
-    node.assert_start_fails(&["damaged", "wipe the directory and add it as a new node"]);
+    node.assert_start_fails(&["damaged", "keep the directory", "cluster recover"]);
     fs::remove_dir(&log).expect("an empty directory");
     node.assert_start_fails(&["log", "new node"]);
     assert_still_serves(&cluster);
@@ -191,7 +191,7 @@ fn a_flipped_byte_in_synced_data_is_refused() {
         let here =
             crate::segments::OnDiskWalBatch { path: cluster.nodes[1].data.join("log").join(name), ..batch.clone() };
         here.flip_bit(0.5);
-        cluster.nodes[1].assert_start_fails(&["damaged", "must not vote", "add it as a new node"]);
+        cluster.nodes[1].assert_start_fails(&["damaged", "must not vote", "keep the directory", "node replace"]);
     }
     assert_still_serves(&cluster);
 }

@@ -30,6 +30,10 @@ pub enum BackupOutput {
     RecoveryPlan {
         cluster: String,
         sources: OfflineExportSummary,
+        /// What all keys count against the `memory_max` of the one node that is left.
+        memory_bytes: u64,
+        /// Why the recovery would be refused: a line for each node that is not lost.
+        answering: Vec<String>,
     },
     Recovered {
         data: PathBuf,
@@ -76,18 +80,22 @@ impl BackupOutput {
                     if *left_out == 0 { String::new() } else { format!("; {left_out} had expired or were ephemeral") };
                 format!("restored {stored} keys from {}{left_out}\n{}", backup.name(), backup.details())
             }
-            Self::RecoveryPlan { cluster, sources } => {
+            Self::RecoveryPlan { cluster, sources, memory_bytes, answering } => {
                 let lost = sources.missing.iter().map(|UnexportedShard { shard, nodes }| {
                     let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
                     format!("\nALL KEYS OF s{shard} ARE LOST, unless you add the directory of {}", nodes.join(" or "))
                 });
+                let damage = sources.damage_warnings().map(|it| format!("\n{it}"));
+                let answering = answering.iter().map(|it| format!("\nTHE RECOVERY WOULD BE REFUSED: {it}"));
                 format!(
                     "cluster {cluster} would keep {} keys\n\n{}\n\n\
                      Writes after each LAST WRITE are lost. UNCOMMITTED entries are kept, since they may have been \
-                     acknowledged.\nShards end at different moments, so a transaction across them may be kept in part.{}",
+                     acknowledged.\nShards end at different moments, so a transaction across them may be kept in part.\n\
+                     The one node will hold {}: with a lower memory_max it evicts keys, or refuses writes.{}",
                     sources.keys,
                     sources.to_table(style),
-                    lost.collect::<String>()
+                    format_size(*memory_bytes),
+                    lost.chain(damage).chain(answering).collect::<String>()
                 )
             }
             Self::Recovered { data, former_files } => format!(

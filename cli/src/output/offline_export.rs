@@ -22,6 +22,43 @@ pub struct OfflineExportSummary {
     pub shards: Vec<OfflineShardSummary>,
     /// Shards that the cluster has and these directories have not.
     pub missing: Vec<UnexportedShard>,
+    /// The logs that were read although they are damaged.
+    pub damaged_logs: Vec<DamagedLog>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct DamagedLog {
+    pub data: PathBuf,
+    pub damage: String,
+    /// The shards that were read from it, with shard 0.
+    pub shards: Vec<ShardBeforeDamage>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct ShardBeforeDamage {
+    pub shard: u32,
+    /// How many later entries it is known to have had. The damaged part may have held more.
+    pub lost_entries: u64,
+}
+
+impl DamagedLog {
+    fn describe(&self) -> String {
+        let lost = self.shards.iter().filter(|it| 0 < it.lost_entries).map(|it| match it.shard {
+            0 => format!("{} of s0 (users, functions and settings)", it.lost_entries),
+            shard => format!("{} of s{shard}", it.lost_entries),
+        });
+        let lost = match lost.collect::<Vec<_>>().join(", ") {
+            none if none.is_empty() => {
+                "No entries are known to be lost, but the damaged part may have held the last".into()
+            }
+            some => format!("At least these entries are LOST: {some}"),
+        };
+        format!(
+            "warning: the log in {} is damaged: {}\n  Its shards are read up to the damage: see LAST WRITE. {lost}.",
+            self.data.display(),
+            self.damage
+        )
+    }
 }
 
 /// A shard, as its most advanced replica has it.
@@ -55,7 +92,7 @@ pub struct UnexportedShard {
 
 impl OfflineExportSummary {
     pub(super) fn exit_code(&self) -> Exit {
-        if self.missing.is_empty() { Exit::Done } else { Exit::Unhealthy }
+        if self.missing.is_empty() && self.damaged_logs.is_empty() { Exit::Done } else { Exit::Unhealthy }
     }
 
     pub(super) fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
@@ -74,11 +111,14 @@ impl OfflineExportSummary {
         Some(said.join("\n"))
     }
 
+    pub(super) fn damage_warnings(&self) -> impl Iterator<Item = String> {
+        let snapshots = self.shards.iter().flat_map(|shard| &shard.damaged);
+        let snapshots = snapshots.map(|what| format!("warning: {what}; older data was used instead"));
+        snapshots.chain(self.damaged_logs.iter().map(DamagedLog::describe))
+    }
+
     pub(super) fn describe_reach(&self) -> String {
-        let mut said = Vec::new();
-        let shards = self.shards.iter();
-        let damaged = shards.clone().flat_map(|shard| &shard.damaged);
-        said.extend(damaged.map(|what| format!("warning: {what}; older data was used instead")));
+        let (mut said, shards) = (Vec::from_iter(self.damage_warnings()), self.shards.iter());
         for UnexportedShard { shard, nodes } in &self.missing {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
             let nodes = nodes.join(", ");
@@ -104,7 +144,7 @@ impl OfflineExportSummary {
                 "{} of it may never have been committed: those writes may have succeeded or failed",
                 entries(&with)
             ));
-        } else {
+        } else if self.damaged_logs.is_empty() {
             said.push("all of it was committed, and the logs have no later entries".to_owned());
         }
         said.push("nodes whose directories were not given may have later writes".to_owned());

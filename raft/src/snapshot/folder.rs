@@ -65,6 +65,11 @@ impl SnapshotDirectory {
         Ok(positions)
     }
 
+    pub(super) fn groups(&self) -> io::Result<Vec<GroupId>> {
+        let names = self.group_dirs()?.into_iter().filter_map(|place| parse_dir_name(&place));
+        Ok(names.map(|[bits]| GroupId::from_bits(bits)).collect())
+    }
+
     pub(super) fn published_paths(&self) -> io::Result<Vec<PathBuf>> {
         let mut places = Vec::new();
         for group in self.group_dirs()? {

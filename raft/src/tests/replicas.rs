@@ -71,7 +71,7 @@ fn replica_opens_once_its_disk_recovers() {
 fn permanently_unopenable_replica_ends_the_node_with_advice() {
     let unfit = [
         (io::ErrorKind::Unsupported, "start this node with the build that wrote it"),
-        (io::ErrorKind::InvalidData, "start a new node on an empty directory"),
+        (io::ErrorKind::InvalidData, "keep the directory"),
     ];
     for (kind, advice) in unfit {
         with_hosts(3, |mut hosts, fabric| async move {

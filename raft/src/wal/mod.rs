@@ -54,6 +54,7 @@ mod group;
 mod group_cache;
 mod index;
 mod opening;
+mod read_only;
 mod record;
 mod recovery;
 mod secret;
@@ -74,7 +75,8 @@ use steadfast_codec::types::{BootNumber, DirectoryId, LogPosition, Vote};
 
 use crate::sys::disk::Disk;
 pub(crate) use group::{GroupLog, Wal};
-pub(crate) use opening::{ReadOnlyWal, open_wal};
+pub(crate) use opening::open_wal;
+pub(crate) use read_only::ReadOnlyWal;
 pub(crate) use space::{GroupsDueForSnapshot, WalFullError};
 pub use space::{WalReservation, WalStats};
 pub(crate) use writer::WalWriter;
@@ -174,6 +176,11 @@ impl From<WalClosedError> for std::io::Error {
     }
 }
 
+/// What to do with a directory that has lost durable data. Its node cannot know whether other copies exist.
+pub(crate) const LOST_DATA_ADVICE: &str = "keep the directory; if the other nodes serve, start a new node on another one \
+    and run `steadfast node replace`; if this is the last copy, `steadfast cluster recover --data DIR --plan` shows what \
+    can be saved";
+
 /// Why a log does not open. The failed attempt has changed nothing that a retry would need.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WalError {
@@ -185,9 +192,7 @@ pub(crate) enum WalError {
     /// Bytes that were durable are gone or changed.
     #[error(
         "the log in {directory} is damaged: {what}; acknowledged writes may be missing, so this \
-         node must not vote with it, and nothing was changed; if its disk or copy can be \
-         restored in full do so, else remove this node from the cluster, wipe the directory and \
-         add it as a new node"
+         node must not vote with it, and nothing was changed; {LOST_DATA_ADVICE}"
     )]
     Damaged { directory: PathBuf, what: String },
     /// The log belongs to another directory.
@@ -205,14 +210,14 @@ pub(crate) enum WalError {
     /// There is a log, but the directory has no identity.
     #[error(
         "{path} holds a log that was in use, but the directory has no identity; nothing was \
-         changed; restore the identity beside it, or start with an empty directory as a new node"
+         changed; restore the identity beside it, or start a new node on another directory"
     )]
     Orphaned { path: PathBuf },
     /// The identity is older than the log.
     #[error(
         "the log was last written by start {last} of this node, but its identity says that this \
          is only start {boot}: the identity was restored from an older copy; nothing was changed; \
-         remove this node from the cluster, wipe the directory and add it as a new node"
+         {LOST_DATA_ADVICE}"
     )]
     Restored {
         boot: BootNumber,

@@ -1,12 +1,10 @@
-//! Creating a log, opening an existing one, and reading the log of a stopped node.
+//! Creating a log, and opening an existing one.
 
 use std::io;
-use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, WalSequence};
+use steadfast_codec::types::WalSequence;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::archive::{self, WalIndexAndSegments};
@@ -19,8 +17,8 @@ use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_segment
 use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters};
 use super::tail::WalSegmentAppender;
 use super::writer::WalWriter;
-use super::{GroupLogStatus, LogEntry, WalConfig, WalDirectoryAndIdentity, WalError, WalOpenMode};
-use crate::sys::disk::{Disk, DiskIoThreadMode};
+use super::{WalConfig, WalDirectoryAndIdentity, WalError, WalOpenMode};
+use crate::sys::disk::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 
 /// Opens or creates the log of a directory.
@@ -179,59 +177,5 @@ fn new_tail(
         buffer: WalBatchBuffer::default(),
         has_unwritten_batch: false,
         retired_through: None,
-    }
-}
-
-/// The log of a stopped node.
-#[derive(Debug)]
-pub(crate) struct ReadOnlyWal {
-    archive: Mutex<WalIndexAndSegments>,
-}
-
-impl ReadOnlyWal {
-    /// Recovers the log of a data directory as its node would, but read-only.
-    ///
-    /// # Errors
-    ///
-    /// [`WalError`]: the node would not start with it either.
-    pub(crate) fn open(disk: Arc<dyn Disk>, directory: PathBuf, id: DirectoryId) -> Result<Self, WalError> {
-        let place = WalDirectoryAndIdentity { disk, directory, id, boot: BootNumber::default() };
-        let mut recovery = WalRecovery::read_segment_heads(&place)?;
-        let (index, end) = recovery.replay_all_segments()?;
-        recovery.check_no_synced_batch_lost(&end)?;
-        let (live, _unused) = recovery.split_live_and_unused_files(&end);
-        Ok(Self { archive: Mutex::new(WalIndexAndSegments { index, live, relocating: None }) })
-    }
-
-    pub(crate) fn group_ids(&self) -> Vec<GroupId> {
-        archive::lock_archive(&self.archive).index.groups.keys().copied().collect()
-    }
-
-    /// Returns what it holds of `group` besides entries.
-    pub(crate) fn state(&self, group: GroupId) -> GroupLogStatus {
-        archive::lock_archive(&self.archive).index.group_summary(group).group_state()
-    }
-
-    /// Returns the range of entries after `snapshot`, for a log that starts from it. `None`: there is a gap, so the two
-    /// are not a complete state.
-    pub(crate) fn range_after_snapshot(&self, group: GroupId, snapshot: Option<LogPosition>) -> Option<Range<u64>> {
-        let outline = archive::lock_archive(&self.archive).index.group_summary(group);
-        let (from, next) = (snapshot.map_or(0, |snapshot| snapshot.index + 1), outline.state.next);
-        if from < outline.state.start {
-            return None;
-        }
-        // A log with another entry there belongs to an overwritten history.
-        let there = snapshot.and_then(|snapshot| outline.position_at(snapshot.index));
-        let is_other = there.is_some_and(|there| Some(there) != snapshot);
-        Some(from..if is_other { from } else { next.max(from) })
-    }
-
-    /// Returns at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes.
-    ///
-    /// # Errors
-    ///
-    /// If the segments cannot be read.
-    pub(crate) fn entries(&self, group: GroupId, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<LogEntry>> {
-        archive::read_entries(&self.archive, group, range, bytes_max)
     }
 }

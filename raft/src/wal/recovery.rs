@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::WalSequence;
+use steadfast_codec::types::{GroupId, WalSequence};
 use steadfast_codec::{ByteSource, LittleEndianSinkOrSource};
 
 use super::batch::{
     BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, MAGIC, SegmentId, VERSION, WalBatchHeader, read_segment_checksum_seed,
 };
-use super::index::{WalIndex, WalSegmentAndOffset};
+use super::index::{WalIndex, WalSegmentAndOffset, index_after};
 use super::record::{WalRecord, decode_records};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, map_io_error, open_segment_file};
@@ -73,6 +73,15 @@ pub(super) struct LastValidWalBatch {
     pub(super) header: WalBatchHeader,
     /// The next segment's seed, if this is a closing batch.
     pub(super) next_seed: Option<ChecksumSeed>,
+}
+
+/// What can be [read](super::read_only) of a damaged log.
+#[derive(Default)]
+pub(super) struct SalvagedWal {
+    pub(super) stretches: Vec<WalIndex>,
+    pub(super) segments: BTreeMap<SegmentId, Arc<LiveWalSegment>>,
+    /// The index after the last entry of each group in any intact batch.
+    pub(super) seen_ends: BTreeMap<GroupId, u64>,
 }
 
 impl<'a> WalRecovery<'a> {
@@ -258,6 +267,43 @@ impl<'a> WalRecovery<'a> {
                 self.candidates.push(CandidateWalBatchHeader { header, bytes });
             }
         }
+    }
+
+    /// Walks every piece of the chain that begins with an intact head.
+    pub(super) fn salvage(mut self) -> Result<SalvagedWal, WalError> {
+        let (mut salvaged, mut end) = (SalvagedWal::default(), None::<LastValidWalBatch>);
+        for (&segment, &file) in &self.heads {
+            let batches = self.read_batch_chain(segment, &read_whole_file(&self.files[file])?);
+            let (Some(head), Some(last)) = (batches.first(), batches.last()) else { continue };
+            let is_first = end.is_none_or(|end| !end.is_followed_by(&head.header, self.secrets[&segment]));
+            salvaged.stretches.extend(is_first.then(WalIndex::default));
+            let index = salvaged.stretches.last_mut().expect("the first segment begins one");
+            let next_seed = self.replay_returning_next_seed(index, &batches, is_first)?;
+            self.secrets.extend(next_seed.map(|seed| (segment.next(), seed)));
+            end = Some(LastValidWalBatch { header: last.header, next_seed });
+        }
+        for file in &self.files {
+            let bytes = read_whole_file(file)?;
+            for record in (0..bytes.len()).step_by(BLOCK_BYTES).filter_map(|at| self.records_at(&bytes, at)).flatten() {
+                if let WalRecord::Append(group, entries) = record {
+                    let end = salvaged.seen_ends.entry(group).or_default();
+                    *end = index_after(entries.last().map(|entry| entry.position)).max(*end);
+                }
+            }
+        }
+        for (at, file) in self.files.into_iter().enumerate() {
+            if let Some((&segment, _)) = self.heads.iter().find(|(_, its)| **its == at) {
+                salvaged.segments.insert(segment, Arc::new(LiveWalSegment { file, secret: self.secrets[&segment] }));
+            }
+        }
+        Ok(salvaged)
+    }
+
+    /// Returns the records of an intact batch other than a head, whether or not the chain reaches it.
+    fn records_at(&self, bytes: &Bytes, offset: usize) -> Option<Vec<WalRecord>> {
+        let secret = *self.secrets.get(&WalBatchHeader::parse_unverified(&bytes[offset..])?.segment)?;
+        let header = verified_header_at(self.location, bytes, offset, secret).filter(|_| 0 < offset)?;
+        decode_records(&bytes.slice_ref(header.verified_payload(&bytes[offset..], secret)?))
     }
 
     /// Rewrites, unchanged, the batches that may not be durable, and syncs them (invariant 7). They are in the last

@@ -129,6 +129,10 @@ pub struct RecoverCliArgs {
     /// The cluster's id, or its first 8 digits, instead of typing it at the prompt
     #[arg(long, value_name = "CLUSTER")]
     pub confirm: Option<String>,
+
+    /// Go on although something that cannot be identified answers at a node's address
+    #[arg(long)]
+    pub assume_lost: bool,
 }
 
 const RECOVER_HELP: &str = "\
@@ -142,7 +146,10 @@ Examples:
 
 Stop all survivors first, and run it as the user that owns the directory. The first directory becomes
 the only node of a new cluster, with the most advanced copy of each shard. Start it as before, and add
-new nodes with `steadfast node add`. Revisions are raised, sessions end, and old nodes are refused.";
+new nodes with `steadfast node add`. Revisions are raised, sessions end, and old nodes are refused.
+
+It refuses while any node of the cluster answers at its address. Of a damaged log it keeps what precedes
+the damage, and the plan says what is lost.";
 
 const REPLICAS_HELP: &str = "\
 Changes how many replicas each shard has, while the cluster serves. Three survive the loss of one node,

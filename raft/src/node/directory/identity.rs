@@ -41,7 +41,8 @@ use crate::transport::hello::ClusterAndNodeId;
 const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of a directory that the first release can read.
 const FIRST_VERSION: u16 = 2;
-const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty directory and replace this one";
+const DAMAGE_ADVICE: &str =
+    "do not repair it, and keep the directory: start a new node on another one, and replace this one";
 
 #[derive(Debug)]
 pub(crate) enum NewOrExistingIdentity {

@@ -6,16 +6,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use steadfast_codec::types::{GroupId, LogPosition, ShardId};
+use steadfast_codec::types::{GroupId, ShardId};
 
 use super::identity::{self, NewOrExistingIdentity};
 use super::{directory_io_error, to_start_error};
 use crate::node::NodeStartError;
-use crate::replica::snapshots::OfflineReplica;
+use crate::replica::snapshots::{OfflineReplica, ReplicaExtent};
 use crate::snapshot::SledSnapshotStore;
 use crate::sys::disk::{Disk, DiskFile, WriteProtectedDisk};
 use crate::transport::hello::ClusterAndNodeId;
-use crate::wal::ReadOnlyWal;
+use crate::wal::{ReadOnlyWal, WalError};
 
 #[derive(Debug)]
 pub struct OfflineDataDirectory {
@@ -53,7 +53,14 @@ impl OfflineDataDirectory {
             let path = path.display();
             return Err(NodeStartError(format!("the node of {path} was never in a cluster: it has no keys")));
         };
-        let log = ReadOnlyWal::open(disk, path.join("log"), identity.directory_id()).map_err(to_start_error)?;
+        let log = ReadOnlyWal::open(disk, path.join("log"), identity.directory_id()).map_err(|error| {
+            let WalError::Io { path, source, .. } = &error else { return to_start_error(error) };
+            NodeStartError(format!(
+                "{} cannot be read: {source}; if the disk has bad blocks, copy the directory with a tool that \
+                 skips them, such as ddrescue, and use the copy",
+                path.display()
+            ))
+        })?;
         let snapshots = SledSnapshotStore::open_read_only(&path.join("snapshots"), scratch);
         Ok(Self { path: path.to_owned(), member, log, snapshots, _lock: lock })
     }
@@ -71,23 +78,26 @@ impl OfflineDataDirectory {
         OfflineReplica::read(&self.snapshots, &self.log, group, all).map_err(to_start_error)
     }
 
-    /// Returns each replica's last committed and last stored log position.
-    fn committed_and_last_positions(&self) -> Result<Vec<(GroupId, LogExtent)>, NodeStartError> {
-        let mut reaches = Vec::new();
-        for group in self.log.group_ids() {
-            let certain = OfflineReplica::last_committed(&self.snapshots, &self.log, group);
-            let certain = certain.map_err(|error| directory_io_error(&self.path, "its snapshots", &error))?;
-            let reach = (certain, self.log.state(group).last);
+    /// Returns how its log is damaged, if it is. Replicas are then read up to the damage.
+    pub fn log_damage(&self) -> Option<&str> {
+        self.log.damage()
+    }
+
+    fn replica_extents(&self) -> io::Result<Vec<(GroupId, ReplicaExtent)>> {
+        let (mut groups, mut extents) = (self.log.group_ids(), Vec::new());
+        if self.log_damage().is_some() {
+            groups.extend(self.snapshots.groups()?);
+        }
+        for group in groups {
+            let extent = OfflineReplica::extent(&self.snapshots, &self.log, group)?;
             // Of a replica that has gone elsewhere its vote stays.
-            if reach != (None, None) {
-                reaches.push((group, reach));
+            if extent != ReplicaExtent::default() {
+                extents.push((group, extent));
             }
         }
-        Ok(reaches)
+        Ok(extents)
     }
 }
-
-type LogExtent = (Option<LogPosition>, Option<LogPosition>);
 
 /// Returns each shard's group, and the node with its most advanced replica: by its last entry if `all`, else by its last
 /// committed one.
@@ -95,10 +105,13 @@ pub fn most_advanced_replicas(
     nodes: &[OfflineDataDirectory],
     all: bool,
 ) -> Result<BTreeMap<ShardId, (GroupId, &OfflineDataDirectory)>, NodeStartError> {
-    let mut best: BTreeMap<ShardId, (GroupId, LogExtent, &OfflineDataDirectory)> = BTreeMap::new();
+    let mut best: BTreeMap<ShardId, (GroupId, _, &OfflineDataDirectory)> = BTreeMap::new();
     for node in nodes {
-        for (group, (committed, last)) in node.committed_and_last_positions()? {
-            let reach = if all { (last.max(committed), committed) } else { (committed, last) };
+        let extents =
+            node.replica_extents().map_err(|error| directory_io_error(&node.path, "its snapshots", &error))?;
+        for (group, ReplicaExtent { committed, last }) in extents {
+            let is_intact = node.log_damage().is_none();
+            let reach = if all { (last.max(committed), is_intact, committed) } else { (committed, is_intact, last) };
             let before = best.get(&group.shard).map(|(group, reach, _)| (*group, *reach));
             if before < Some((group, reach)) {
                 best.insert(group.shard, (group, reach, node));

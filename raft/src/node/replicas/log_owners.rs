@@ -34,9 +34,9 @@ use steadfast_codec::{Decode, Encode, layout};
 use super::LocalReplicas;
 use crate::node::directory::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::sys::disk::Disk;
+use crate::wal::LOST_DATA_ADVICE;
 
 const HOLDINGS_FILE: AtomicFileFormat = AtomicFileFormat { name: "holdings", magic: *b"stdf-hld", version: 1 };
-const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty directory and replace this one";
 
 /// The current or last owner of each group's local log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,12 +69,12 @@ enum LogOwnerRelativeAge {
 impl LogOwnerReplicaByGroup {
     /// Reads the file. Nothing is there in a new directory.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
-        let Some(body) = HOLDINGS_FILE.read(disk, directory, DAMAGE_ADVICE)? else {
+        let Some(body) = HOLDINGS_FILE.read(disk, directory, LOST_DATA_ADVICE)? else {
             return Ok(Self::default());
         };
         let owners = BTreeMap::from_bytes(body).map_err(|malformed| {
             let path = directory.join(HOLDINGS_FILE.name);
-            AtomicFileError::Damaged { path, malformed, advice: DAMAGE_ADVICE }
+            AtomicFileError::Damaged { path, malformed, advice: LOST_DATA_ADVICE }
         })?;
         Ok(Self { owners, opening: BTreeSet::new() })
     }

@@ -31,6 +31,7 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
 use tokio::time::Instant;
 
+pub(crate) use self::opening::ReplicaExtent;
 pub use self::opening::{OfflineReplica, RecoveredShardState, ShardRecoveryError};
 use self::snapshot_data::SnapshotData;
 use super::content::{AppliedMembership, AppliedReplicaState};
@@ -673,8 +674,8 @@ mod tests {
             let read = |all| {
                 let read = OfflineReplica::read(&*bench.store, &stored, GROUP, all).expect("the disk answers");
                 let read = read.expect("something can be read");
-                let reach = OfflineReplica::last_committed(&*bench.store, &stored, GROUP).expect("the disk answers");
-                assert_eq!(read.committed, reach);
+                let reach = OfflineReplica::extent(&*bench.store, &stored, GROUP).expect("the disk answers");
+                assert_eq!(read.committed, reach.committed);
                 (read.content.position, read.committed, read.uncommitted, read.damaged.len())
             };
             assert_eq!(read(false), (Some(position_at(7)), Some(position_at(7)), 2, 0));

@@ -17,7 +17,7 @@ use crate::replica::content::{AppliedReplicaState, CommittedEntry};
 use crate::replica::log::to_raft_entry;
 use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::snapshot::{SnapshotError, SnapshotStore};
-use crate::wal::{LogEntry, ReadOnlyWal, WalClosedError};
+use crate::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError};
 
 #[derive(Debug)]
 pub enum RecoveredShardState {
@@ -43,9 +43,7 @@ impl ShardRecoveryError {
     pub(super) fn classify(group: GroupId, source: io::Error) -> Self {
         let advice = match source.kind() {
             io::ErrorKind::Unsupported => "start this node with the build that wrote it",
-            io::ErrorKind::InvalidData => {
-                "do not repair it: start a new node on an empty directory and replace this one"
-            }
+            io::ErrorKind::InvalidData => LOST_DATA_ADVICE,
             _ if source.get_ref().is_some_and(|inner| inner.is::<WalClosedError>()) => "start the node again",
             _ => return Self::Io { group, source },
         };
@@ -135,18 +133,26 @@ pub struct OfflineReplica {
     /// How many entries of its log come after that one. They may be on a majority or only on this replica;
     /// some may have been discarded since.
     pub uncommitted: u64,
+    /// How many later entries are known to be lost, since damage to the log precedes them.
+    pub lost: u64,
     /// Snapshots that are newer and damaged.
     pub damaged: Vec<String>,
 }
 
+/// How far a replica can be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaExtent {
+    /// The last entry that is known to be committed.
+    pub(crate) committed: Option<LogPosition>,
+    pub(crate) last: Option<LogPosition>,
+}
+
 impl OfflineReplica {
-    /// Returns the last position known to be committed in `group`, without loading the replica.
-    pub(crate) fn last_committed(
-        store: &dyn SnapshotStore,
-        log: &ReadOnlyWal,
-        group: GroupId,
-    ) -> io::Result<Option<LogPosition>> {
-        Ok(log.state(group).committed.max(store.list(group)?.first().copied()))
+    /// Returns it without loading the replica.
+    pub(crate) fn extent(store: &dyn SnapshotStore, log: &ReadOnlyWal, group: GroupId) -> io::Result<ReplicaExtent> {
+        let snapshot = store.list(group)?.first().copied();
+        let status = log.after_snapshot(group, snapshot).unwrap_or_default().status;
+        Ok(ReplicaExtent { committed: status.committed.max(snapshot), last: status.last.max(snapshot) })
     }
 
     /// Reads a replica, including entries not known to be committed if `all` is set. `None`: its log
@@ -161,7 +167,7 @@ impl OfflineReplica {
         let mut damaged = Vec::new();
         let listed = store.list(group).map_err(refuse)?;
         for snapshot in listed.into_iter().map(Some).chain([None]) {
-            let Some(after) = log.range_after_snapshot(group, snapshot) else { continue };
+            let Some(found) = log.after_snapshot(group, snapshot) else { continue };
             let loaded = snapshot.map(|at| load_and_verify(&mut *store.open_reader(group, at)?)).transpose();
             let mut content = match loaded {
                 Ok(content) => content.unwrap_or_default(),
@@ -171,15 +177,15 @@ impl OfflineReplica {
                     continue;
                 }
             };
-            let committed = log.state(group).committed.max(snapshot);
+            let (after, committed) = (&found.range, found.status.committed.max(snapshot));
             let known = committed.map_or(0, |at| at.index + 1).clamp(after.start, after.end);
             let (mut next, end) = (after.start, if all { after.end } else { known });
             while next < end {
-                let entries = log.entries(group, next..end, limits::REPLAY_BYTES);
+                let entries = log.entries(group, &found, next..end);
                 next = content.apply_log_entries(next, entries.map_err(refuse)?).map_err(refuse)?;
             }
             let uncommitted = after.end - known;
-            return Ok(Some(Self { content, committed, uncommitted, damaged }));
+            return Ok(Some(Self { content, committed, uncommitted, lost: found.lost, damaged }));
         }
         Ok(None)
     }

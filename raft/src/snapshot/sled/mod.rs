@@ -119,6 +119,11 @@ impl SledSnapshotStore {
         Self { directory, scratch: Some(scratch.to_owned()), copies, copying, one_copy: Mutex::default() }
     }
 
+    /// Returns the groups that have had snapshots.
+    pub(crate) fn groups(&self) -> io::Result<Vec<GroupId>> {
+        self.directory.groups()
+    }
+
     /// Copies the published snapshot at `place` and opens the copy.
     fn open_copy(
         &self,

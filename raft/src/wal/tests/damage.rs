@@ -232,3 +232,48 @@ fn wal_recovery_does_not_mistake_a_value_for_a_batch() {
         assert_eq!(reopen(&disk).expect("it is whole").group_log(group_id(1)).entries_in(0..99), held);
     });
 }
+
+/// Returns the entries of a group that follow a snapshot in a stopped node's log, and how many more are lost.
+fn salvaged(disk: &SimDisk, shard: u32, snapshot: Option<LogPosition>) -> Option<(Vec<LogEntry>, u64)> {
+    let log = ReadOnlyWal::open(Arc::new(disk.clone()), LOG.into(), ID).expect("damage is no error");
+    assert!(log.damage().is_some());
+    let (found, mut entries) = (log.after_snapshot(group_id(shard), snapshot)?, Vec::new());
+    while let from = found.range.start + entries.len() as u64
+        && from < found.range.end
+    {
+        let more = log.entries(group_id(shard), &found, from..found.range.end).expect("they are intact");
+        assert!(!more.is_empty(), "entry {from} is missing");
+        entries.extend(more);
+    }
+    Some((entries, found.lost))
+}
+
+#[test]
+fn stopped_nodes_log_is_read_up_to_any_damaged_batch_and_after_a_snapshot_beyond_it() {
+    run_with_paused_time(16, async {
+        let disk = SimDisk::new(16);
+        let node = start_wal(&disk, 1, WalConfig { segments_max: 8, ..SMALL }).expect("it opens");
+        // Smaller entries would be moved to the last segment.
+        let written: Vec<_> = (0..40).map(|index| text_entry(1, index, &format!("entry {index:<2000}"))).collect();
+        for entry in &written {
+            append_durably(&node.group_log(1), vec![entry.clone()]).await;
+        }
+        node.stop().await;
+        disk.kill_process();
+        let (all, mut intact) = (batch_locations(&disk), 0);
+        let last_segment = &all.last().expect("there is one").0;
+        for (path, offset, len) in &all[..all.len() - 1] {
+            let (start, len) = (usize::try_from(*offset).expect("small"), usize::try_from(*len).expect("small"));
+            let has_entry = read_file(&disk, path)[start..start + len].windows(6).any(|it| it == b"entry ");
+            disk.flip_bit(path, offset + 40).expect("it is there");
+            let (entries, lost) = salvaged(&disk, 1, None).unwrap_or((Vec::new(), 40));
+            assert_eq!(entries, written[..intact], "at {offset} of {path:?}");
+            assert_eq!(lost, 40 - intact as u64 - u64::from(has_entry && intact == 39), "at {offset} of {path:?}");
+            let (after_snapshot, _) = salvaged(&disk, 1, Some(log_position(1, 37))).expect("there is the snapshot");
+            assert!(path == last_segment || after_snapshot == written[38..], "at {offset} of {path:?}");
+            disk.flip_bit(path, offset + 40).expect("it is there");
+            intact += usize::from(has_entry);
+        }
+        assert_eq!(intact, 40);
+    });
+}
