@@ -56,7 +56,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
                     (parts.into_iter().map(|it| RedisReply::Bytes(it.to_bytes())).collect(), next)
                 }
                 Collection::Stream(stream) => {
-                    let (parts, next) = stream.export_page(place, count, bytes);
+                    let (parts, next) = stream.export_page(place, count, bytes, view.release());
                     (parts.into_iter().map(|it| RedisReply::Bytes(it.to_bytes())).collect(), next)
                 }
             };

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use steadfast_codec::types::ReleaseVersion;
+
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
@@ -12,6 +14,7 @@ use crate::permissions::AclCategory;
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::{ID_BYTES, StreamEntryId};
+use crate::values::stream::producers::is_producer_record;
 use crate::values::stream::{CONSUMER_PENDING, ENTRY, METADATA, PENDING, Stream, StreamMetadata, is_valid_record};
 
 pub(crate) const XLOAD: CommandSpec = CommandSpec {
@@ -25,6 +28,9 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         if !items.iter().all(|item| is_valid_record(item.as_bytes())) {
             return Err("an item is no part of a stream, as ITEMS returns them".into());
+        }
+        if items.iter().any(|item| is_producer_record(item.as_bytes())) {
+            args.raise_required_release(ReleaseVersion::V0_4);
         }
         args.write(|edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
@@ -42,12 +48,22 @@ impl Stream {
     /// Returns about `count` records or this many bytes, omitting derived records, and the next cursor. Cursor 0 is
     /// both start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed
     /// meanwhile.
-    pub(crate) fn export_page(&self, place: u64, count: usize, bytes: usize) -> (Vec<SequenceItemRef<'_>>, u64) {
+    pub(crate) fn export_page(
+        &self,
+        place: u64,
+        count: usize,
+        bytes: usize,
+        release: ReleaseVersion,
+    ) -> (Vec<SequenceItemRef<'_>>, u64) {
         let (entries, added) = (self.all_entry_positions(), self.metadata().entries_added);
-        let taken = self.prefix_range(&[CONSUMER_PENDING]);
+        let derived_start = if release < ReleaseVersion::V0_4 {
+            self.prefix_range(&[CONSUMER_PENDING]).start
+        } else {
+            self.producer_records_end()
+        };
         let at = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
         let places: Range<usize> = if place < IS_ENTRY {
-            at(place).min(taken.start)..taken.start
+            at(place).min(derived_start)..derived_start
         } else {
             let behind = at(added.saturating_sub(place - IS_ENTRY)).min(entries.len());
             entries.end - behind..entries.end
@@ -63,7 +79,7 @@ impl Stream {
         let next = places.start + items.len();
         let left = entries.end - next.max(entries.start);
         let next = match place {
-            ..IS_ENTRY if next < taken.start => next as u64,
+            ..IS_ENTRY if next < derived_start => next as u64,
             _ if left == 0 => 0,
             _ => IS_ENTRY + added.saturating_sub(left as u64),
         };
@@ -95,6 +111,7 @@ impl Stream {
                     let (id, pending) = (StreamEntryId::decode_leading_bytes(&record[9..]), &record[9 + ID_BYTES..]);
                     self.assign_pending(group, id, PendingEntry::decode(pending));
                 }
+                CONSUMER_PENDING if is_producer_record(record) => self.import_producer_record(record),
                 CONSUMER_PENDING => {}
                 ENTRY => {
                     self.0.upsert_sorted(record, 1 + ID_BYTES);
@@ -114,6 +131,7 @@ mod tests {
     use steadfast_codec::types::LogTime;
 
     use super::*;
+    use crate::values::stream::producers::MessageId;
 
     fn sample_stream() -> Stream {
         let mut stream = Stream::default();
@@ -135,11 +153,13 @@ mod tests {
 
     #[test]
     fn streams_round_trip_through_paged_export() {
-        let whole = sample_stream();
+        let mut whole = sample_stream();
+        whole.note_message(MessageId { producer: 1, message: 2 }, StreamEntryId::new(9, 0), LogTime(5));
+        assert_eq!(whole.export_page(0, usize::MAX, usize::MAX, ReleaseVersion::V0_3).0.len(), 6);
         let mut copy = Stream::default();
-        let (groups, next) = whole.export_page(0, usize::MAX, usize::MAX);
-        let (entries, end) = whole.export_page(next, usize::MAX, usize::MAX);
-        assert_eq!((groups.len(), entries.len(), end), (6, 1_000, 0));
+        let (groups, next) = whole.export_page(0, usize::MAX, usize::MAX, ReleaseVersion::LATEST);
+        let (entries, end) = whole.export_page(next, usize::MAX, usize::MAX, ReleaseVersion::LATEST);
+        assert_eq!((groups.len(), entries.len(), end), (10, 1_000, 0));
         let parts = || groups.iter().chain(&entries).map(|item| item.bytes());
         copy.import_records(parts());
         assert!(copy == whole, "it is too long to print");
@@ -153,7 +173,7 @@ mod tests {
         let (mut moving, mut copy) = (sample_stream(), Stream::default());
         let (mut place, mut parts) = (0, 0);
         loop {
-            let (items, next) = moving.export_page(place, 100, 1 << 20);
+            let (items, next) = moving.export_page(place, 100, 1 << 20, ReleaseVersion::LATEST);
             let items: Vec<_> = items.into_iter().map(|item| item.bytes().to_vec()).collect();
             copy.import_records(items.iter().map(Vec::as_slice));
             (place, parts) = (next, parts + 1);

@@ -242,7 +242,9 @@ impl Stream {
             if let Some(before) = before {
                 self.0.remove(self.prefix_range(&taken(before)));
             }
-            self.0.insert_sorted(&taken(pending.consumer));
+            // `XLOAD` can mix streams whose groups share a consumer, and no snapshot may hold a record twice.
+            let record = taken(pending.consumer);
+            self.0.upsert_sorted(&record, record.len());
         }
         let mut record = [&number_prefix(PENDING, group.number), &id.to_bytes()[..]].concat();
         let place = record.len();

@@ -121,7 +121,7 @@ impl Stream {
     pub(crate) fn append_record_if_valid(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
         let ascends = last.map_or(record.first() == Some(&METADATA), |last| last.bytes() < record);
-        let is_right = ascends && (is_valid_record(record) || producers::is_producer_record(record));
+        let is_right = ascends && is_valid_record(record);
         if is_right {
             self.0.insert_sorted(record);
         }
@@ -255,7 +255,7 @@ pub(crate) fn is_valid_record(record: &[u8]) -> bool {
         GROUP => has_valid_strings(rest, 1, 8 + ID_BYTES + 8),
         CONSUMER => rest.get(8..).is_some_and(|rest| has_valid_strings(rest, 1, 16)),
         PENDING => rest.len() == 8 + ID_BYTES + 24,
-        CONSUMER_PENDING => rest.len() == 8 + ID_BYTES,
+        CONSUMER_PENDING => rest.len() == 8 + ID_BYTES || producers::is_producer_record(record),
         ENTRY => rest.get(ID_BYTES..).is_some_and(|rest| has_valid_strings(rest, usize::MAX, 0)),
         _ => false,
     }

@@ -1,6 +1,6 @@
 //! The messages that producers added lately, by which `XADD IDMP` recognises a resend.
 //!
-//! Their records lie among those of kind 4, under the number 0, which no consumer has. So exports and dumps omit them.
+//! Their records lie among those of kind 4, under the number 0, which no consumer has. Dumps omit them.
 //!
 //! ```text
 //!   0 settings                         duration in seconds u64 | most per producer u64 | messages ever noted u64
@@ -39,6 +39,13 @@ pub(crate) struct ProducerSettings {
     pub messages_max: u64,
     /// How many it has ever noted.
     pub added: u64,
+}
+
+impl ProducerSettings {
+    fn decode(record: &[u8]) -> Option<Self> {
+        let mut value = &record.last_chunk::<SETTINGS_BYTES>()?[..];
+        Some(Self { duration_s: value.get_u64(), messages_max: value.get_u64(), added: value.get_u64() })
+    }
 }
 
 impl Default for ProducerSettings {
@@ -90,7 +97,7 @@ impl MessageNote {
     }
 }
 
-pub(super) fn is_producer_record(record: &[u8]) -> bool {
+pub(crate) fn is_producer_record(record: &[u8]) -> bool {
     match record.strip_prefix(&PREFIX) {
         Some([SETTINGS, rest @ ..]) => rest.len() == SETTINGS_BYTES,
         Some([BY_MESSAGE, rest @ ..]) => rest.len() == 32 + NOTE_BYTES,
@@ -103,9 +110,7 @@ pub(super) fn is_producer_record(record: &[u8]) -> bool {
 impl Stream {
     /// Returns its settings, once it has been given some or has noted a message.
     pub(crate) fn producer_settings(&self) -> Option<ProducerSettings> {
-        let record = self.0.find(&place(SETTINGS, &[]))?.bytes();
-        let mut value = &record.last_chunk::<SETTINGS_BYTES>()?[..];
-        Some(ProducerSettings { duration_s: value.get_u64(), messages_max: value.get_u64(), added: value.get_u64() })
+        ProducerSettings::decode(self.0.find(&place(SETTINGS, &[]))?.bytes())
     }
 
     /// Changes its settings. As in Redis, it then forgets all messages.
@@ -155,6 +160,27 @@ impl Stream {
         for note in records.filter_map(|record| MessageNote::decode(record.bytes())) {
             self.put_note(MessageNote { added_at: shift(note.added_at), ..note });
         }
+    }
+
+    /// Returns the position after its last record of this kind.
+    pub(crate) fn producer_records_end(&self) -> usize {
+        self.prefix_range(&PREFIX).end
+    }
+
+    /// Takes in an exported record of this kind. Any one of a note's three records restores all of them.
+    pub(crate) fn import_producer_record(&mut self, record: &[u8]) {
+        let before = self.producer_settings().unwrap_or_default();
+        let mut settings = before;
+        if record[PREFIX.len()] == SETTINGS {
+            settings = ProducerSettings::decode(record).unwrap_or(before);
+        } else if let Some(note) = MessageNote::decode(record) {
+            for place in note.places() {
+                self.forget(self.first_note(&place));
+            }
+            self.put_note(note);
+            settings.added = note.number.saturating_add(1);
+        }
+        self.set_producer_settings(ProducerSettings { added: settings.added.max(before.added), ..settings });
     }
 
     fn put_note(&mut self, note: MessageNote) {
