@@ -10,6 +10,7 @@ COPY --from=build /steadfast/target/debian/steadfast-dbgsym_*.deb /
 
 FROM debian:bookworm-slim
 COPY --from=build /package/usr/bin/ /usr/bin/
+COPY --from=build /package/usr/lib/steadfast/backup /usr/lib/steadfast/
 RUN install --directory --owner=7301 --group=7301 --mode=700 /data
 USER 7301:7301
 # A subdirectory of the volume: a node creates its data directory, but not the parent.

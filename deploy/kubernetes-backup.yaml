@@ -31,14 +31,7 @@ spec:
           containers:
             - name: backup
               image: steadfast:0.4.0
-              workingDir: /backups
-              command: [sh, -ec]
-              # Old ones are deleted only after a new one has succeeded.
-              args:
-                - |
-                  rm -f .steadfast-*.partial
-                  steadfast backup -f "$$(date -u +%Y-%m-%dT%H%M%SZ).backup"
-                  printf '%s\n' *Z.backup | head -n "-$KEEP" | xargs -r rm --
+              command: [/usr/lib/steadfast/backup, /backups]
               env:
                 - { name: KEEP, value: "48" }
                 - { name: STEADFAST_ENDPOINTS, value: "steadfast:7301" }
