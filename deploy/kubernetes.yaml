@@ -23,7 +23,7 @@ spec:
     # The token is the password. Sentinel clients can start here too.
     - { name: redis, port: 7501 }
 ---
-# DNS names for the pods, including unready ones: nodes must reach each other to become ready.
+# DNS names for the pods, including unready ones: nodes must reach each other to become ready, and a restore must reach them.
 apiVersion: v1
 kind: Service
 metadata:

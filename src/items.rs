@@ -2,22 +2,14 @@
 
 use steadfast_cli::api::bulk::Line;
 use steadfast_cli::api::command::Word;
-use steadfast_codec::types::{LogTime, Value, ValueMetadata};
+use steadfast_codec::limits;
+use steadfast_codec::types::{LogTime, TtlMs, Value, ValueMetadata};
 use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
 use steadfast_state::machine::StoredKeyValue;
-
-/// Bytes of a request besides its key and an item, such as a field with its value.
-const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// Returns how many words make one item: a field has its value, and a member its score.
 pub(crate) fn words_per_item(kind: ValueType) -> usize {
     if matches!(kind, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 }
-}
-
-/// Returns what the request that imports an item takes besides it.
-pub(crate) fn request_bytes_besides_item(key: &[u8]) -> usize {
-    // The key is also in a condition, and in the commands that delete it and set its TTL.
-    4 * key.len() + REQUEST_OVERHEAD_BYTES
 }
 
 /// Makes the lines of one collection: a first one, then continuation lines.
@@ -39,8 +31,8 @@ impl CollectionExportEncoder {
         if items.is_empty() {
             return None;
         }
-        // The expiry is on the first line only.
-        let more = Line { more: true, ttl_ms: None, expires_at_ms: None, ..self.next.clone() };
+        // Each line has the deadline, since it may be the first of a request, or the first whose fields still live.
+        let more = Line { more: true, ttl_ms: None, ..self.next.clone() };
         let line = std::mem::replace(&mut self.next, more);
         Some(Line { items: Some(items), fields_expire_at_ms: page.field_deadlines, ..line })
     }
@@ -50,6 +42,19 @@ impl CollectionExportEncoder {
 pub(crate) fn string_line(key: &[u8], value: &Value) -> Line {
     let ValueMetadata { flags, is_stale, is_claimed: _ } = value.metadata();
     Line { flags, stale: is_stale, ..Line::of(key, value.as_bytes()) }
+}
+
+/// Returns a line with the expiry of a key that has `ttl` left at `now_ms`. If its shard's `deadline` is about the same,
+/// that is used: it has no delay in it.
+pub(crate) fn with_expiry(line: Line, ttl: Option<TtlMs>, now_ms: u64, deadline: Option<u64>) -> Line {
+    let by_wall_clock = ttl.map(|ttl| now_ms.saturating_add(ttl.0));
+    let is_same = |deadline: &u64| by_wall_clock.is_some_and(|ms| ms.abs_diff(*deadline) <= limits::SAME_CLOCK_MS_MAX);
+    Line { ttl_ms: ttl.map(|ttl| ttl.0), expires_at_ms: deadline.filter(is_same).or(by_wall_clock), ..line }
+}
+
+/// Moves the deadline of a hash field to another clock. 0 stays: it is never.
+pub(crate) fn shift_field_deadline(deadline_ms: u64, by_ms: i64) -> u64 {
+    if deadline_ms == 0 { 0 } else { deadline_ms.saturating_add_signed(by_ms).max(1) }
 }
 
 /// Returns the lines of a key, with its TTL as of `now`.

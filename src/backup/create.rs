@@ -214,7 +214,7 @@ impl<'a> BackupWriter<'a> {
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.reader.feed(bytes, |_| Ok(()))?;
+        self.reader.feed(bytes)?;
         match &mut self.file {
             Some((file, _)) => file.as_file_mut().write_all(bytes),
             None => io::stdout().write_all(bytes),

@@ -1,24 +1,35 @@
-//! Checks the bytes of a backup, and rebuilds shards from them.
+//! Checks the bytes of a backup, and takes its keys out of them, a block's worth at a time.
 
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
 
+use bytes::Bytes;
 use steadfast_cli::output::backup::BackupDescription;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{Database, LogTime, Revision, ShardId};
 use steadfast_raft::backup::{BackupBlock, BackupDecoder, BackupFileError, BackupSummary, decompress};
-use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::SnapshotStateLoader;
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 256 << 10;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BackupReader {
     decoder: BackupDecoder,
     /// Otherwise only their checksums are checked.
     loads_data_shards: bool,
     loading: Option<(ShardId, SnapshotStateLoader)>,
     meta: ShardStateMachine,
+    /// The revisions, databases and names of the keys that sessions own. Those of release 0.3 do not name their owner.
+    ephemeral: BTreeSet<(Revision, Database, Bytes)>,
+}
+
+/// The next keys of a backup that a restore stores.
+#[derive(Debug)]
+pub(super) struct BackedUpKeys {
+    pub(super) keys: Vec<StoredKeyValue>,
+    /// The time of their shard.
+    pub(super) now: LogTime,
 }
 
 #[derive(Debug)]
@@ -29,41 +40,37 @@ pub(super) struct CheckedBackup {
 
 impl BackupReader {
     pub(super) fn new(loads_data_shards: bool) -> Self {
-        Self { decoder: BackupDecoder::default(), loads_data_shards, loading: None, meta: ShardStateMachine::default() }
+        Self { loads_data_shards, ..Self::default() }
     }
 
     pub(super) fn seen(&self) -> &BackupSummary {
         self.decoder.seen()
     }
 
-    /// Passes each data shard to `visit` once it is whole.
-    pub(super) fn feed(
-        &mut self,
-        bytes: &[u8],
-        mut visit: impl FnMut(&ShardStateMachine) -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Returns shard 0, which precedes all keys.
+    pub(super) fn meta(&self) -> &ShardStateMachine {
+        &self.meta
+    }
+
+    /// Checks the next bytes.
+    pub(super) fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.decoder.feed(bytes);
+        while self.decode_keys()?.is_some() {}
+        Ok(())
+    }
+
+    /// `None`: `input` has ended.
+    pub(super) fn read_keys(&mut self, input: &mut impl Read) -> io::Result<Option<BackedUpKeys>> {
+        let mut bytes = Vec::new();
         loop {
-            let offset = self.seen().file_bytes;
-            let damaged = || invalid(BackupFileError::Damaged { offset });
-            let next = match self.decoder.next_block().map_err(invalid)? {
-                None => return Ok(()),
-                Some(BackupBlock::Content(compressed)) => {
-                    if let Some((_, loader)) = &mut self.loading {
-                        decompress(&compressed).and_then(|content| loader.feed(&content).ok()).ok_or_else(damaged)?;
-                    }
-                    continue;
-                }
-                Some(BackupBlock::Shard(next)) => {
-                    Some(next.shard).filter(|it| *it == ShardId::META || self.loads_data_shards)
-                }
-                Some(BackupBlock::Header(_) | BackupBlock::End) => None,
-            };
-            let next = next.map(|shard| (shard, SnapshotStateLoader::default()));
-            if let Some((shard, loader)) = std::mem::replace(&mut self.loading, next) {
-                let state = loader.finish().map_err(|_incomplete| damaged())?;
-                if shard == ShardId::META { self.meta = state } else { visit(&state)? }
+            if let Some(keys) = self.decode_keys()? {
+                return Ok(Some(keys));
             }
+            bytes.clear();
+            if input.take(READ_BYTES as u64).read_to_end(&mut bytes)? == 0 {
+                return Ok(None);
+            }
+            self.decoder.feed(&bytes);
         }
     }
 
@@ -71,17 +78,54 @@ impl BackupReader {
         Ok(CheckedBackup { summary: self.decoder.finish().map_err(invalid)?, meta: self.meta })
     }
 
-    pub(super) fn read_file(
-        mut self,
-        path: &Path,
-        mut visit: impl FnMut(&ShardStateMachine) -> io::Result<()>,
-    ) -> io::Result<CheckedBackup> {
-        let (mut file, mut buffer) = (File::open(path)?, vec![0; READ_BYTES]);
+    /// `None`: it needs more bytes.
+    fn decode_keys(&mut self) -> io::Result<Option<BackedUpKeys>> {
         loop {
-            match file.read(&mut buffer)? {
-                0 => return self.finish(),
-                len => self.feed(&buffer[..len], &mut visit)?,
+            let offset = self.seen().file_bytes;
+            let damaged = || invalid(BackupFileError::Damaged { offset });
+            let next = match self.decoder.next_block().map_err(invalid)? {
+                None => return Ok(None),
+                Some(BackupBlock::Content(compressed)) => {
+                    let Some((_, loader)) = &mut self.loading else { continue };
+                    decompress(&compressed).and_then(|content| loader.feed(&content).ok()).ok_or_else(damaged)?;
+                    let Some(state) = loader.take_keys() else { continue };
+                    return Ok(Some(self.restored_keys(&state)));
+                }
+                Some(BackupBlock::Shard(next)) => {
+                    Some(next.shard).filter(|it| *it == ShardId::META || self.loads_data_shards)
+                }
+                Some(BackupBlock::Header(_) | BackupBlock::MemoryLimits(_) | BackupBlock::End) => None,
+            };
+            let next = next.map(|shard| (shard, SnapshotStateLoader::default()));
+            if let Some((shard, loader)) = std::mem::replace(&mut self.loading, next) {
+                let without_keys = loader.finish().map_err(|_incomplete| damaged())?;
+                self.note_ephemeral_keys(&without_keys);
+                if shard == ShardId::META {
+                    self.meta = without_keys;
+                }
             }
+        }
+    }
+
+    /// One shard has all sessions, and it comes before the others.
+    fn note_ephemeral_keys(&mut self, state: &ShardStateMachine) {
+        if self.ephemeral.is_empty() {
+            let owned = state.sessions().ephemeral_keys();
+            self.ephemeral
+                .extend(owned.map(|it| (it.revision, it.key.db(), Bytes::copy_from_slice(it.key.as_bytes()))));
+        }
+    }
+
+    fn restored_keys(&mut self, state: &ShardStateMachine) -> BackedUpKeys {
+        self.note_ephemeral_keys(state);
+        let is_lasting = |stored: &&StoredKeyValue| {
+            self.ephemeral.is_empty()
+                || !self.ephemeral.contains(&(stored.revision(), stored.db(), Bytes::copy_from_slice(stored.key())))
+        };
+        let keys = Database::all().flat_map(|db| state.scan(db, b"", b"")).filter_map(|(_, stored)| stored);
+        BackedUpKeys {
+            keys: keys.filter(|it| it.owner().is_none()).filter(is_lasting).cloned().collect(),
+            now: state.now(),
         }
     }
 }
@@ -101,7 +145,7 @@ impl CheckedBackup {
             users: map.users().users.len(),
             namespaces: map.namespaces().list().len(),
             libraries: map.libraries().by_name.len(),
-            has_unfinished_restore: map.restore().is_some_and(|restore| !restore.is_complete),
+            has_unfinished_restore: map.has_unfinished_restore(),
         }
     }
 }

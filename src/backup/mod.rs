@@ -1,5 +1,5 @@
 //! The commands that read whole shards, from a backup or from stopped nodes. They are here and not in `cli`, because
-//! they need the state machine. Only one shard is in memory at a time.
+//! they need the state machine. At most one shard is in memory at a time.
 
 pub(crate) mod create;
 pub(crate) mod export;
@@ -8,3 +8,5 @@ mod lost_nodes;
 pub(crate) mod recover;
 pub(crate) mod restore;
 mod stopped;
+#[cfg(test)]
+mod tests;

@@ -99,6 +99,7 @@ fn write_new_cluster(old: &StoppedCluster, mut meta: ShardStateMachine, data: &P
         ephemeral.extend(state.sessions().ephemeral_keys());
         state.end_sessions_and_commits(&ephemeral);
         state.skip_lost_revisions(now);
+        state.copy_restore_fence(&meta);
         directory.add_shard(&map.shards()[&shard], state).map(|()| 0)
     };
     for lost in old.visit_shards(&mut add)?.missing {

@@ -21,7 +21,7 @@ use crate::resp::RedisPorts;
 use crate::resp::tests::with_node;
 
 /// One connection, on which each request may be of another user, as behind a proxy.
-pub(super) struct HttpTestConnection {
+pub(crate) struct HttpTestConnection {
     pub(super) app: Arc<HttpSharedState>,
     pub(super) caller: Arc<HttpConnectionContext>,
 }
@@ -30,9 +30,9 @@ pub(super) fn run_test_on_in_memory_http(shards: u32, test: impl AsyncFnOnce(&Ht
     run_with_users(shards, async |node, gate| HttpTestConnection::run(node, gate, test).await);
 }
 
-pub(super) fn run_test_without_token(test: impl AsyncFnOnce(&HttpTestConnection)) {
+pub(crate) fn run_test_without_token(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection, Node)) {
     let gate = Authenticator::new(AuditLog::default()).into();
-    with_node(1, async |node| HttpTestConnection::run(node, gate, test).await);
+    with_node(shards, async |node| HttpTestConnection::run(node.clone(), gate, async |it| test(it, node).await).await);
 }
 
 impl HttpTestConnection {
@@ -52,12 +52,12 @@ impl HttpTestConnection {
         test(&Self { app: app.into(), caller: caller.into() }).await;
     }
 
-    pub(super) async fn send_request(&self, user: Option<&str>, line: &str, body: &str) -> Response {
+    pub(crate) async fn send_request(&self, user: Option<&str>, line: &str, body: &str) -> Response {
         // A third word is an idempotency key.
         let (method, rest) = line.split_once(' ').unwrap();
         let (target, key) = rest.split_once(' ').unzip();
         let target = target.unwrap_or(rest);
-        let media = if target == "/v1/import" { "application/x-ndjson" } else { "application/json" };
+        let media = if target.starts_with("/v1/import") { "application/x-ndjson" } else { "application/json" };
         let mut request = Request::builder().method(method).uri(target).header("content-type", media);
         if let Some(key) = key {
             request = request.header("idempotency-key", key);

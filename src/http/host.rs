@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn every_route_refuses_a_foreign_page_unless_there_is_a_token() {
-        run_test_without_token(async |connection| {
+        run_test_without_token(1, async |connection, _| {
             let routes = ROUTES.iter().map(|route| format!("{} {}", route.method, route.path));
             for line in routes.chain(["GET /ui/", "GET /", "GET /nothing"].map(str::to_owned)) {
                 assert_eq!(send(connection, &line, parse_headers("other.test:7301", PAGE)).await, 403, "{line}");
@@ -202,7 +202,7 @@ mod tests {
     /// A page of any site can send these to a node's IP address without asking first.
     #[test]
     fn every_post_from_another_origin_is_refused() {
-        run_test_without_token(async |connection| {
+        run_test_without_token(1, async |connection, _| {
             let mut served = Vec::new();
             for route in ROUTES.iter().filter(|route| route.method == "POST") {
                 let headers = parse_headers("127.0.0.1:7301", "origin: http://other.test|content-type: text/plain");

@@ -34,6 +34,7 @@ use steadfast_raft::sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;
 pub(crate) use self::app::HttpSharedState;
+pub(crate) use self::bulk::check_line as check_import_line;
 pub(crate) use self::capacity::FILES_WANTED;
 use self::capacity::HttpResourceBudgets;
 pub(crate) use self::host::AllowedHosts;
@@ -56,7 +57,7 @@ mod control;
 mod cursor;
 mod events;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 mod head;
 mod host;
 mod kv;

@@ -29,6 +29,7 @@ pub(super) fn parse_modifiers(route: &HttpRoute, request: &Request) -> Result<Op
         fence: parse_fence(headers)?,
         session: query.number(QueryParam::Session)?.map(SessionId),
         idempotency_key: parse_idempotency_key(headers, query.number(QueryParam::Sequence)?)?,
+        restore_attempt: None,
     };
     Ok(Some(modifiers).filter(|it| *it != WriteModifiers::default()))
 }

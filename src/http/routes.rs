@@ -3,7 +3,10 @@
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use steadfast_cli::api::activity::{ActivityView, ClientsView, SlowlogView};
-use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, StoredBackup};
+use steadfast_cli::api::backup::{
+    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreTarget,
+    StartRestoreRequest, StartedRestore, StoredBackup,
+};
 use steadfast_cli::api::bulk::ImportAnswer;
 use steadfast_cli::api::cache::{CacheView, TopKeys};
 use steadfast_cli::api::channel::{ChannelEvent, PublishAnswer};
@@ -352,7 +355,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/import", "import", call!(bulk::handle_import))
         .summary("Imports the keys of an export.")
         .with_metric_label_and_access("import", RequiredAccess::Write)
-        .parameters(&["first_line", "only_absent", "import_db", "timeout"])
+        .parameters(&["first_line", "only_absent", "import_db", "restore", "timeout"])
         .body(BodyKind::Lines)
         .responses(&[ok_json_response::<ImportAnswer>("All lines are imported.")])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 503, 504, 507]),
@@ -366,12 +369,26 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Records that a backup was stored, for metrics.")
         .body(json_body::<StoredBackup>())
         .with_backup_step_docs(),
+    declare_route("POST", "/v1/restore/check", "checkRestore", call!(backup::check_restore))
+        .summary("Checks whether the restore of a backup could start, and changes nothing.")
+        .body(json_body::<CheckRestoreRequest>())
+        .with_backup_step_docs()
+        .responses(&[ok_json_response::<RestoreTarget>("The settings admit its keys.")]),
+    declare_route("POST", "/v1/restore/start", "startRestore", call!(backup::start_restore))
+        .summary("Closes an empty cluster to all writes but those of a new attempt to restore a backup.")
+        .body(json_body::<StartRestoreRequest>())
+        .with_backup_step_docs()
+        .responses(&[ok_json_response::<StartedRestore>("It has started.")]),
+    declare_route("POST", "/v1/restore/abandon", "abandonRestore", call!(backup::abandon_restore))
+        .summary("Opens a cluster whose restore has not ended, with the keys that it has. Idempotent.")
+        .with_backup_step_docs()
+        .responses(&[ok_json_response::<AbandonedRestore>("It takes writes.")]),
     declare_route("POST", "/v1/restore/begin", "beginRestore", call!(backup::begin_restore))
-        .summary("Makes an empty cluster ready for the keys of a backup, and raises its revisions. Idempotent.")
+        .summary("Starts a restore for the command of release 0.3, whose imports name no attempt. Idempotent.")
         .body(json_body::<BeginRestoreRequest>())
         .with_backup_step_docs(),
     declare_route("POST", "/v1/restore/finish", "finishRestore", call!(backup::finish_restore))
-        .summary("Sets the users and settings of that backup. Idempotent.")
+        .summary("Sets the users and settings of that backup, and opens the cluster. Idempotent.")
         .body(json_body::<FinishRestoreRequest>())
         .with_backup_step_docs(),
     declare_route("POST", "/v1/cluster/init", "init", call!(init::bootstrap_cluster))

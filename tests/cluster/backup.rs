@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
 use crate::eventually;
@@ -83,6 +84,47 @@ fn start_cluster_of_one(cluster: &mut ProcessCluster, settings: &str) -> usize {
     index
 }
 
+/// Leaves what a restore does that is interrupted after a wrong beginning of the list.
+fn interrupt_restore(cluster: &ProcessCluster, node: usize, file: &str) {
+    let file = fs::read(cluster.root.path().join(file)).expect("it is there");
+    let checksum = file.last_chunk().copied().map(u64::from_be_bytes);
+    let start = serde_json::json!({ "backup": checksum, "revision": 0, "holder": 1, "is_renewal": false }).to_string();
+    for (target, media, body) in [
+        ("/v1/restore/start", "application/json", start.as_str()),
+        ("/v1/import?restore=1", "application/x-ndjson", r#"{"key": "list", "type": "list", "items": ["x"]}"#),
+    ] {
+        let answer = cluster.client(node).send("POST", target, &[("Content-Type", media)], body.as_bytes());
+        assert_eq!(answer.expect("it answers").status, 200, "{target}");
+    }
+}
+
+#[test]
+fn scheduled_backups_of_an_empty_new_or_half_restored_cluster_displace_no_others() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let new = start_cluster_of_one(&mut cluster, "");
+    let programs = Path::new(PROGRAM).parent().expect("it is in a directory").display();
+    let back_up = format!("PATH={programs}:$PATH KEEP=2 {}/deploy/backup kept", env!("CARGO_MANIFEST_DIR"));
+    let old =
+        "mkdir kept; steadfast put key value; for day in 1 2 3; do steadfast backup -f kept/2001-0${day}Z.backup; done";
+    expect(
+        &cluster,
+        0,
+        &format!("{old}; {back_up}; mv kept/2*T*Z.backup kept/2002Z.backup; echo kept/*"),
+        (0, "\nkept/2001-03Z.backup kept/2002Z.backup\n"),
+    );
+    expect(&cluster, 0, &format!("steadfast del key; {back_up}"), (0, "the cluster is empty"));
+    expect(&cluster, new, &back_up, (0, "the cluster is empty"));
+    interrupt_restore(&cluster, new, "kept/2002Z.backup");
+    expect(&cluster, new, &back_up, (0, "the cluster is half-restored"));
+    expect(
+        &cluster,
+        new,
+        &format!("steadfast restore --abandon; {back_up}"),
+        (0, "2 backups of other clusters are kept"),
+    );
+    expect(&cluster, new, "echo kept/*Z.backup | wc -w; steadfast put key value", (0, "3\n"));
+}
+
 #[test]
 fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
@@ -102,7 +144,9 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     );
 
     let small = start_cluster_of_one(&mut cluster, "memory_max = \"2mb\"");
-    expect(&cluster, small, "steadfast restore all", (9, "whose memory_max is 2 MiB"));
+    expect(&cluster, small, "steadfast restore all", (9, "restart n1 with `--memory-max 6MiB`"));
+    expect(&cluster, small, "steadfast restore --check - < all", (9, "n1, whose memory_max is"));
+    expect(&cluster, 1, "gzip < all | steadfast restore --check -", (0, "refused now, since the cluster is not empty"));
     let strict = start_cluster_of_one(&mut cluster, "value_bytes_max = \"1MiB\"\nkey_bytes_max = \"1KiB\"");
     expect(&cluster, strict, "steadfast restore all", (9, "set value_bytes_max to at least 2930KiB and restart"));
     let large_item = r#"steadfast do DEL long
@@ -115,21 +159,14 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     let new = start_cluster_of_one(&mut cluster, "");
     expect(&cluster, new, "head -c -1 all > cut; steadfast restore cut", (2, "truncated"));
     expect(&cluster, new, "steadfast restore --check all", (0, "keys: 8, shards: 2, users: 1, namespaces: 1"));
-    // As if a restore had been interrupted after a wrong beginning of the list.
-    let checksum =
-        fs::read(cluster.root.path().join("all")).expect("it is there").last_chunk().copied().map(u64::from_be_bytes);
-    let begin = serde_json::json!({ "backup": checksum, "bytes": 0, "revision": 0 }).to_string();
-    let begun = cluster.client(new).send(
-        "POST",
-        "/v1/restore/begin",
-        &[("Content-Type", "application/json")],
-        begin.as_bytes(),
-    );
-    assert_eq!(begun.expect("it answers").status, 204);
-    expect(&cluster, new, "steadfast do RPUSH list x; steadfast cluster status", (0, "a restore has not finished"));
-    expect(&cluster, new, "steadfast backup -f part", (0, "during a restore that had not finished"));
+    expect(&cluster, new, "gzip < all | head -c -9 | steadfast restore -", (2, "copy it again"));
+    interrupt_restore(&cluster, new, "all");
+    expect(&cluster, new, "steadfast put key value", (6, "steadfast restore --abandon"));
+    expect(&cluster, new, "steadfast cluster wait --timeout 300ms", (8, "a restore has not ended"));
+    expect(&cluster, new, "steadfast restore item", (9, "of another backup"));
+    expect(&cluster, new, "steadfast cluster wait --for leader; steadfast backup -f part", (0, "had not finished"));
     assert_eq!(cluster.nodes[new].metric("steadfast_last_backup_timestamp_seconds"), 0);
-    expect(&cluster, new, "steadfast restore all", (0, "restored 7 keys"));
+    expect(&cluster, new, "gzip < all | steadfast restore -", (0, "restored 7 keys"));
     expect(&cluster, new, "steadfast restore all", (9, "already been restored"));
     assert_everything_is_back(&cluster, new, before);
 }

@@ -1,13 +1,23 @@
 //! Backups and restores. `steadfast backup` and `steadfast restore` use these routes.
 
+use std::num::NonZeroU64;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::routing::Routing;
 
 /// Streams a backup.
 pub const BACKUP_PATH: &str = "/v1/backup";
 /// Records that one was stored.
 pub const STORED_PATH: &str = "/v1/backup/stored";
-/// Begins a restore.
+/// Checks whether a restore could start, and changes nothing.
+pub const CHECK_RESTORE_PATH: &str = "/v1/restore/check";
+/// Starts a restore.
+pub const START_RESTORE_PATH: &str = "/v1/restore/start";
+/// Gives one up.
+pub const ABANDON_RESTORE_PATH: &str = "/v1/restore/abandon";
+/// Starts one for the command of release 0.3.
 pub const BEGIN_RESTORE_PATH: &str = "/v1/restore/begin";
 /// Ends one, once its keys are imported.
 pub const FINISH_RESTORE_PATH: &str = "/v1/restore/finish";
@@ -20,7 +30,56 @@ pub struct StoredBackup {
     pub taken_at_ms: u64,
 }
 
-/// What a cluster must know of a backup before its keys come.
+/// What a cluster must know of a backup to check it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CheckRestoreRequest {
+    /// The file's last checksum.
+    pub backup: u64,
+    /// The lowest settings that admit all its keys.
+    pub needs: RestoreNeeds,
+}
+
+/// A cluster whose settings admit all keys of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreTarget {
+    /// Why a restore cannot start now, such as that the cluster is not empty.
+    pub obstacle: Option<String>,
+    /// Where the keys would go.
+    pub routing: Routing,
+    /// The id and `memory_max` of each node that has one.
+    pub memory_limits: Vec<(u32, u64)>,
+}
+
+/// Asks for the right to write a backup into a cluster, which no earlier attempt has from then on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartRestoreRequest {
+    /// The file's last checksum.
+    pub backup: u64,
+    /// The highest revision of its shards.
+    pub revision: u64,
+    /// A random number that stands for the restoring process.
+    pub holder: NonZeroU64,
+    /// Whether to refuse unless the last attempt was this holder's.
+    pub is_renewal: bool,
+}
+
+/// A restore that has started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StartedRestore {
+    /// What its imports and its last step must name.
+    pub attempt: u64,
+}
+
+/// The cluster has no unfinished restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AbandonedRestore {
+    /// Whether it had one.
+    pub abandoned: bool,
+}
+
+/// What the command of release 0.3 tells a cluster before the keys come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BeginRestoreRequest {
@@ -55,4 +114,7 @@ pub struct FinishRestoreRequest {
     pub backup: u64,
     /// Its users, libraries, namespaces and eviction policy, encoded as in log entries, in base64url.
     pub settings64: String,
+    /// The attempt that has imported its keys. The command of release 0.3 names none.
+    #[serde(default)]
+    pub attempt: Option<u64>,
 }

@@ -70,15 +70,15 @@ pub struct LineOf<Items> {
     /// When the fields of a hash expire, in Unix milliseconds: a number for each, and 0 for one that does not.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_deadlines")]
     pub fields_expire_at_ms: Option<Vec<u64>>,
-    /// Whether the items continue the previous line, which has the same key.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub more: bool,
     /// The remaining TTL at export time. An import uses it only if `expires_at_ms` is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// When it expires, in Unix milliseconds by the clock of the node that exported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
+    /// Whether the items continue the previous line, which has the same key. Readers expect it last in its line.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub more: bool,
     /// The cursor to resume from, which also counts the keys so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,

@@ -64,6 +64,16 @@ pub mod code {
     pub const NO_CLUSTER: &str = "no-cluster";
     /// The node says of itself that it should not be sent requests.
     pub const NOT_READY: &str = "not-ready";
+    /// A node of the cluster runs an earlier release.
+    pub const OLD_RELEASE: &str = "old-release";
+    /// The node has no such route: it may run an earlier release.
+    pub const NO_SUCH_ROUTE: &str = "no-such-route";
+    /// The cluster is not empty, or its settings do not admit a backup.
+    pub const RESTORE_REFUSED: &str = "restore-refused";
+    /// A later attempt has taken a restore's place.
+    pub const RESTORE_SUPERSEDED: &str = "restore-superseded";
+    /// An import has stored some lines, and can be resumed.
+    pub const IMPORT_STOPPED: &str = "import-stopped";
     /// The node that was asked cannot take the request, and another may.
     pub const ELSEWHERE: [&str; 4] = [NOT_LED_HERE, "stopping", "halted", NO_CLUSTER];
     /// A value did not fit in the response; request it again.

@@ -2,17 +2,24 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::join_all;
 use reqwest::Method;
 
 use super::bulk::Export;
+use super::endpoint::parse_endpoint;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::backup::{
-    BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, FINISH_RESTORE_PATH, FinishRestoreRequest, STORED_PATH,
-    StoredBackup,
+    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHECK_RESTORE_PATH,
+    CheckRestoreRequest, FINISH_RESTORE_PATH, FinishRestoreRequest, RestoreTarget, START_RESTORE_PATH, STORED_PATH,
+    StartRestoreRequest, StartedRestore, StoredBackup,
 };
+use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
+use crate::api::routing::{Node, Routing};
 
 /// Each step changes several shards, or settings.
 const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const RESTORE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Client {
     /// Starts a backup of the whole cluster at one instant. Its chunks make a file for `steadfast restore`.
@@ -27,14 +34,58 @@ impl Client {
         self.send(ApiRequest::post_json(STORED_PATH.to_owned(), &stored)).await.map(drop)
     }
 
-    /// Makes an empty cluster ready for the keys of a backup. Idempotent.
+    /// Starts a restore as release 0.3 did, whose imports name no attempt. Idempotent.
     #[doc(hidden)]
     pub async fn begin_restore(&self, request: &BeginRestoreRequest) -> Result<(), ClientError> {
         let call = ApiRequest::post_json(BEGIN_RESTORE_PATH.to_owned(), request);
         self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await.map(drop)
     }
 
-    /// Sets the settings of that backup. Idempotent.
+    /// Checks whether a restore could start.
+    #[doc(hidden)]
+    pub async fn check_restore(&self, request: &CheckRestoreRequest) -> Result<RestoreTarget, ClientError> {
+        let call = ApiRequest::post_json(CHECK_RESTORE_PATH.to_owned(), request).read_only();
+        self.send(call.with_default_timeout(RESTORE_CHECK_TIMEOUT)).await?.parse_json(false)
+    }
+
+    /// Closes an empty cluster to all but a new attempt of a restore.
+    #[doc(hidden)]
+    pub async fn start_restore(&self, request: &StartRestoreRequest) -> Result<StartedRestore, ClientError> {
+        let call = ApiRequest::post_json(START_RESTORE_PATH.to_owned(), request);
+        self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await?.parse_json(true)
+    }
+
+    /// Imports lines for that attempt. The first may continue a collection.
+    #[doc(hidden)]
+    pub async fn import_for_restore(&self, lines: Bytes, attempt: u64) -> Result<ImportAnswer, ClientError> {
+        self.send_import(format!("{IMPORT_PATH}?first_line=2&restore={attempt}"), lines).await
+    }
+
+    /// Opens a cluster whose restore has not ended, with the keys that it has. Idempotent.
+    #[doc(hidden)]
+    pub async fn abandon_restore(&self) -> Result<AbandonedRestore, ClientError> {
+        let call = ApiRequest::new(Method::POST, ABANDON_RESTORE_PATH.to_owned());
+        self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await?.parse_json(true)
+    }
+
+    /// Returns a client that first asks those nodes of a cluster that answer at their own addresses. A load balancer
+    /// passes nothing on to nodes that are not ready.
+    #[doc(hidden)]
+    pub async fn bypassing_balancers(mut self, routing: &Routing) -> Self {
+        let scheme = if self.encrypted { "https" } else { "http" };
+        let reach = async |node: &Node| {
+            let is_member = self.view(&node.http).await.ok()?.cluster == routing.cluster;
+            parse_endpoint(&node.http, scheme).ok().filter(|_| is_member)
+        };
+        let mut endpoints = Vec::from_iter(join_all(routing.nodes.iter().map(reach)).await.into_iter().flatten());
+        // Those that were asked for keep their order.
+        endpoints.sort_by_key(|own| self.endpoints.iter().position(|given| given == own).unwrap_or(usize::MAX));
+        self.endpoints.retain(|given| !endpoints.contains(given));
+        self.endpoints.splice(..0, endpoints);
+        self
+    }
+
+    /// Sets the settings of that backup, and opens the cluster. Idempotent.
     #[doc(hidden)]
     pub async fn finish_restore(&self, request: &FinishRestoreRequest) -> Result<(), ClientError> {
         let call = ApiRequest::post_json(FINISH_RESTORE_PATH.to_owned(), request);

@@ -88,6 +88,10 @@ impl Client {
         if if_absent {
             append_query_parameter(&mut target, "if_absent", "true");
         }
+        self.send_import(target, lines).await
+    }
+
+    pub(super) async fn send_import(&self, target: String, lines: Bytes) -> Result<ImportAnswer, ClientError> {
         let call = ApiRequest {
             headers: vec![("content-type", NDJSON.to_owned())],
             body: lines,

@@ -18,14 +18,21 @@ pub enum BackupOutput {
         backup: BackupDescription,
         sources: Option<OfflineExportSummary>,
     },
+    /// `fits_cluster`: the id of the cluster that it was checked against, if one was at hand.
     Checked {
         backup: BackupDescription,
+        fits_cluster: Option<String>,
+        notes: Vec<String>,
     },
-    /// `left_out`: keys that have expired, or were ephemeral.
+    /// `left_out`: keys that have expired, or were ephemeral. `notes`: where it is full, and what it will evict.
     Restored {
         backup: BackupDescription,
         stored: u64,
         left_out: u64,
+        notes: Vec<String>,
+    },
+    Abandoned {
+        had_restore: bool,
     },
     RecoveryPlan {
         cluster: String,
@@ -43,7 +50,7 @@ pub enum BackupOutput {
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BackupDescription {
-    /// `None`: standard output.
+    /// `None`: standard output. `-`: standard input.
     pub file: Option<PathBuf>,
     pub file_bytes: u64,
     pub cluster: String,
@@ -74,11 +81,30 @@ impl BackupOutput {
                     sources.collect::<String>()
                 )
             }
-            Self::Checked { backup } => format!("{} is a whole backup\n{}", backup.name(), backup.details()),
-            Self::Restored { backup, stored, left_out } => {
+            Self::Checked { backup, fits_cluster, notes } => {
+                let fits = fits_cluster.iter().map(|id| format!("\n  fits     the limits and memory of cluster {id}"));
+                format!(
+                    "{} is a whole backup\n{}{}{}",
+                    backup.name(),
+                    backup.details(),
+                    String::from_iter(fits),
+                    note_lines(notes)
+                )
+            }
+            Self::Abandoned { had_restore: false } => "the cluster has no unfinished restore".to_owned(),
+            Self::Abandoned { had_restore: true } => "the restore is abandoned, and the cluster takes writes\n  \
+                 state  it keeps what had arrived: keys and users may be missing, and collections incomplete\n  \
+                 next   before another restore, empty it with FLUSHALL, or bootstrap a new cluster"
+                .to_owned(),
+            Self::Restored { backup, stored, left_out, notes } => {
                 let left_out =
                     if *left_out == 0 { String::new() } else { format!("; {left_out} had expired or were ephemeral") };
-                format!("restored {stored} keys from {}{left_out}\n{}", backup.name(), backup.details())
+                format!(
+                    "restored {stored} keys from {}{left_out}\n{}{}",
+                    backup.name(),
+                    backup.details(),
+                    note_lines(notes)
+                )
             }
             Self::RecoveryPlan { cluster, sources, memory_bytes, answering } => {
                 let lost = sources.missing.iter().map(|UnexportedShard { shard, nodes }| {
@@ -109,17 +135,25 @@ impl BackupOutput {
 
     pub(super) fn to_raw(&self) -> String {
         match self {
-            Self::Taken { backup, .. } | Self::Checked { backup } => backup.keys.to_string(),
+            Self::Taken { backup, .. } | Self::Checked { backup, .. } => backup.keys.to_string(),
             Self::Restored { stored, .. } => stored.to_string(),
             Self::RecoveryPlan { cluster, .. } => cluster.clone(),
-            Self::Recovered { .. } => String::new(),
+            Self::Recovered { .. } | Self::Abandoned { .. } => String::new(),
         }
     }
 }
 
+fn note_lines(notes: &[String]) -> String {
+    notes.iter().map(|note| format!("\n  note     {note}")).collect()
+}
+
 impl BackupDescription {
     fn name(&self) -> String {
-        self.file.as_ref().map_or_else(|| "standard output".to_owned(), |file| file.display().to_string())
+        match &self.file {
+            None => "standard output".to_owned(),
+            Some(file) if file.as_os_str() == "-" => "standard input".to_owned(),
+            Some(file) => file.display().to_string(),
+        }
     }
 
     fn details(&self) -> String {

@@ -36,7 +36,7 @@ pub(crate) mod skipped;
 pub mod style;
 mod table;
 mod topology;
-pub(crate) mod units;
+pub mod units;
 pub(crate) mod users;
 
 #[derive(Clone, Debug)]

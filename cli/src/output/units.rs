@@ -1,7 +1,7 @@
 //! Sizes and times, for people.
 
 /// Returns a size to three digits, in the units that settings have.
-pub(crate) fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let (mut unit, mut scale) = (0, 1);
     while unit + 1 < UNITS.len() && 1_000 <= bytes / scale {

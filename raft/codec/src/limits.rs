@@ -153,6 +153,10 @@ pub const IMPORT_WINDOW_KEYS_MAX: usize = 2_048;
 pub const IMPORT_WINDOW_BYTES_MAX: usize = 4 << 20;
 /// Longest line of an import without a large value: the largest key and value, should each byte take six in JSON.
 pub const IMPORT_LINE_BYTES_MAX: usize = 8 << 20;
+/// A node that evicts keeps 1/N of `memory_max` free, so that the shards' shares can change. With less it is full.
+pub const FREE_MEMORY_DIVISOR: u64 = 64;
+/// Log time and a wall clock that differ by no more count as one clock, so that exports and imports keep deadlines exact.
+pub const SAME_CLOCK_MS_MAX: u64 = 1_000;
 /// Most bytes of values that one transaction reads. It is written into each: replicas of different versions must agree
 /// on it.
 pub const TRANSACTION_READ_BYTES_MAX: u32 = 2 << 20;

@@ -8,13 +8,14 @@
 //!   2 shard     id u32 | keys u64 | bytes u64 | revision u64
 //!   3 content   length u32 | uncompressed length u32, little-endian | an LZ4 block
 //!   4 end
+//!   5 limits    count u16 | (node u32 | memory_max u64) ...      after the header, if the nodes ran; since 0.4
 //! ```
 //!
 //! A checksum is the xxh3-64 of a block's tag and fields, seeded with the one before. So the last covers the whole file,
 //! and identifies it. Shard 0 comes first, then the shard with the sessions, which names the ephemeral keys of the others.
 
 use bytes::{Buf, Bytes, BytesMut};
-use steadfast_codec::types::{ClusterId, LogTime, ReleaseVersion, Revision, ShardId, Slot};
+use steadfast_codec::types::{ClusterId, LogTime, NodeId, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{ByteSink, Decode, Encode, layout, limits};
 use steadfast_state::entry::session::routing_key;
 use steadfast_state::machine::ShardStateMachine;
@@ -40,6 +41,8 @@ pub enum BackupBlock {
     /// The next part of that shard, for [`decompress`].
     Content(Bytes),
     End,
+    /// The `memory_max` of those nodes that had one.
+    MemoryLimits(Vec<(NodeId, u64)>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +64,7 @@ pub struct BackedUpShard {
     pub revision: Revision,
 }
 
-layout!(enum BackupBlock, "block of a backup" { 1 => Header(header), 2 => Shard(shard), 3 => Content(bytes), 4 => End });
+layout!(enum BackupBlock, "block of a backup" { 1 => Header(header), 2 => Shard(shard), 3 => Content(bytes), 4 => End, 5 => MemoryLimits(limits) });
 layout!(struct BackupHeader { cluster, release, taken_at, shards });
 layout!(struct BackedUpShard { shard, keys, bytes, revision });
 
@@ -141,6 +144,8 @@ pub struct BackupDecoder {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupSummary {
     pub header: BackupHeader,
+    /// `None`: the file does not say.
+    pub memory_limits: Option<Vec<(NodeId, u64)>>,
     pub shards: Vec<BackedUpShard>,
     pub file_bytes: u64,
     pub checksum: u64,
@@ -182,6 +187,7 @@ impl BackupDecoder {
             }
             BackupBlock::Header(header) => self.seen.header = *header,
             BackupBlock::Shard(shard) => self.seen.shards.push(*shard),
+            BackupBlock::MemoryLimits(limits) => self.seen.memory_limits = Some(limits.clone()),
             BackupBlock::Content(_) => {}
             BackupBlock::End => self.has_ended = true,
         }
@@ -219,6 +225,7 @@ impl BackupDecoder {
         match block {
             BackupBlock::Header(header) => expected == 0 && (1..=limits::SHARDS_MAX + 1).contains(&header.shards),
             BackupBlock::Shard(shard) => found < expected && (shard.shard == ShardId::META) == (found == 0),
+            BackupBlock::MemoryLimits(_) => 0 < expected && found == 0,
             BackupBlock::Content(_) => 0 < found,
             BackupBlock::End => 0 < found && found == expected,
         }

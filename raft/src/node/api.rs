@@ -8,6 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch,
 };
+use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::NamespaceViolation;
 use steadfast_state::entry::session::SessionError;
@@ -120,6 +121,8 @@ pub enum RequestRefusal {
     Session(SessionError),
     #[error("{0}")]
     Idempotency(IdempotencyError),
+    #[error("{0}")]
+    Restore(RestoreRefusal),
     #[error("{node} is stopping")]
     Stopping { node: NodeId },
     /// The replica stopped because it cannot trust its disk or its log.

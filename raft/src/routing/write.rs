@@ -134,6 +134,7 @@ impl ShardRequest for ShardAdminCommandRequest {
             LogCommandResult::Owned { epoch } => Ok((epoch, false)),
             LogCommandResult::Meta { version, changed } => Ok((version, changed)),
             LogCommandResult::Locked => Err(ServeAttemptError::Retry(None)),
+            LogCommandResult::Restore(refusal) => Err(RequestRefusal::Restore(refusal).into()),
             LogCommandResult::Write(_)
             | LogCommandResult::TwoPhase { .. }
             | LogCommandResult::WrongShard { .. }
@@ -224,6 +225,7 @@ impl RequestRouter {
                 return Err(ServeAttemptError::Retry(None));
             }
             LogCommandResult::OverLimit(violation) => return Err(RequestRefusal::OverLimit(violation).into()),
+            LogCommandResult::Restore(refusal) => return Err(RequestRefusal::Restore(refusal).into()),
             LogCommandResult::NoUpload => return Err(overloaded_error(InflightLimitKind::Uploads)),
             LogCommandResult::Owned { .. } | LogCommandResult::Meta { .. } | LogCommandResult::TwoPhase { .. } => {
                 unreachable!("no write has these results")

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use steadfast_codec::types::LogTime;
+use steadfast_codec::limits;
+use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId, Slot};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::Instant;
 
@@ -13,7 +14,6 @@ use super::Node;
 use super::views::{CollectionViewError, WholeShardView};
 use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use crate::node::api::RequestError;
-use crate::node::build_release;
 
 /// For the views that are not being read yet.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,22 +34,35 @@ impl Node {
         self.check_release_0_3(deadline).await?;
         loop {
             let cut = self.inner.router.cut_all_shards(deadline).await?;
+            // Until an upgrade ends, the former release can restore the file.
+            let release = self.routing_table_linearizable(deadline).await?.cluster_map().release();
+            let limits =
+                (ReleaseVersion::V0_4 <= release).then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
             let header = BackupHeader {
                 cluster: self.cluster_id().unwrap_or_default(),
-                release: build_release(),
+                release,
                 taken_at: cut.iter().map(|(_, ticket)| ticket.time).max().unwrap_or_default(),
                 shards: u32::try_from(cut.len()).expect("their number is bounded"),
             };
             match try_join_all(cut.into_iter().map(|held| self.open_shard_view(held))).await {
                 Ok(views) => {
                     let first = views.first().map(|view| BackupBlock::Shard(view.summary));
-                    let due = std::iter::once(BackupBlock::Header(header)).chain(first).collect();
+                    let due = std::iter::once(BackupBlock::Header(header)).chain(limits).chain(first).collect();
                     let (encoder, kept_alive_at) = (BackupEncoder::default(), Instant::now());
                     return Ok(BackupStream { encoder, due, views: views.into(), kept_alive_at });
                 }
                 Err(error) => tracing::info!(%error, "a leader has lost its part of a backup, which begins again"),
             }
         }
+    }
+
+    /// Returns how far the log time of a key's shard is ahead of the wall clock, by which deadlines enter and leave the
+    /// cluster. It is 0 unless clocks are or were wrong. Without a replica of that shard, shard 0 stands in.
+    pub fn log_time_lead_ms(&self, key: &[u8]) -> i64 {
+        let shard = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key_bytes(key));
+        let replica = shard.into_iter().chain([ShardId::META]).find_map(|shard| self.inner.replicas.get(shard));
+        let lead_ms = replica.and_then(|it| it.time().current_log_time()?.0.checked_signed_diff(self.wall_ms()));
+        lead_ms.filter(|ms| limits::SAME_CLOCK_MS_MAX < ms.unsigned_abs()).unwrap_or(0)
     }
 
     /// Records that a backup is safely stored, which only its client knows.

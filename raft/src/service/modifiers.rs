@@ -24,6 +24,8 @@ pub struct WriteModifiers {
     /// The keys that it writes are deleted when this session ends.
     pub session: Option<SessionId>,
     pub idempotency_key: Option<IdempotencyKey>,
+    /// The write, or change of settings, is that of this attempt of a [restore](super::restore).
+    pub restore_attempt: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,10 +72,12 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         self.check_release_0_3(deadline).await?;
-        let WriteModifiers { fence, session, idempotency_key } = self.modifiers.as_deref().cloned().unwrap_or_default();
+        let WriteModifiers { fence, session, idempotency_key, restore_attempt } =
+            self.modifiers.as_deref().cloned().unwrap_or_default();
         let mut modifiers = RequestModifiers {
             fence: fence.filter(|_| !Mutant::FenceIgnored.is_enabled()),
             is_sequential: request.modifiers().is_sequential,
+            restore_attempt,
             ..RequestModifiers::default()
         };
         if let Some(session) = session.filter(|_| !Mutant::EphemeralKeyStays.is_enabled()) {

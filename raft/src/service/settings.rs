@@ -18,6 +18,7 @@ use steadfast_state::entry::library::{FunctionLibraries, FunctionLibrary};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceError, NamespaceTable};
 use steadfast_state::failure::Failure;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 use crate::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
@@ -163,15 +164,20 @@ impl Node {
         deadline: Instant,
     ) -> Result<bool, RequestError> {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        let command = match self.modifiers.as_ref().and_then(|it| it.restore_attempt) {
+            Some(attempt) => MetaCommand::ByRestore { attempt, command: command.into() },
+            None => command,
+        };
         let (_, changed) = self.inner.router.change_map(command, deadline).await?;
         if changed {
-            self.wait_for_map_propagation(deadline.min(Instant::now() + PROPAGATION_TIMEOUT)).await;
+            self.wait_for_map_propagation(deadline).await;
         }
         Ok(changed)
     }
 
-    /// Waits until all reachable nodes report a map as new as this node's.
-    async fn wait_for_map_propagation(&self, deadline: Instant) {
+    /// Waits briefly until all reachable nodes report a map as new as this node's.
+    pub(super) async fn wait_for_map_propagation(&self, deadline: Instant) {
+        let deadline = deadline.min(Instant::now() + PROPAGATION_TIMEOUT);
         let meta = self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
         let position = meta.and_then(|meta| meta.watch_progress().borrow().position);
         let wanted = position.map(|position| position.index);
@@ -185,12 +191,13 @@ impl Node {
     }
 }
 
-/// Frees memory where this node is nearly full, and brings lagging shards up to the map's namespaces.
+/// Frees memory where this node is nearly full, and brings lagging shards up to the map's namespaces and fence.
 pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     let mut tables = inner.ctx.watch_routing_table();
     loop {
         let table = inner.ctx.routing_table();
         push_namespaces_to_led_shards(&inner).await;
+        push_restore_fence_to_led_shards(&inner).await;
         inner.replicas.request_evictions();
         tokio::select! {
             biased;
@@ -213,6 +220,31 @@ async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     if let Err(error) = replicate_namespaces_to_shards(inner, &namespaces, behind, deadline).await {
         tracing::debug!(%error, "copying the namespaces will be retried");
     }
+}
+
+/// Does the same with the fence of restores, so that no shard stays closed behind a node that failed.
+async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
+    let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
+    let mut behind = inner.replicas.all();
+    behind.retain(|it| it.is_leader() && it.read_applied_state().state.restore_fence().number < fence.number);
+    let (behind, deadline) = (behind.iter().map(|it| it.group().shard), Instant::now() + limits::MEMORY_POLL_INTERVAL);
+    if let Err(error) = send_to_data_shards(inner, &MetaCommand::RestoreFence(fence), behind, deadline).await {
+        tracing::debug!(%error, "copying the fence of a restore will be retried");
+    }
+}
+
+/// Has the data shards among `shards` apply a command.
+pub(super) async fn send_to_data_shards(
+    inner: &NodeInner,
+    command: &MetaCommand,
+    shards: impl Iterator<Item = ShardId>,
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    let send = async |shard: ShardId| {
+        let request = ShardAdminCommandRequest { shard, command: LogCommand::Meta(command.clone()) };
+        inner.router.route_and_serve_with_retries(&request, ForwardingMode::Proxy, deadline).await.map(drop)
+    };
+    join_all(shards.filter(|shard| *shard != ShardId::META).map(send)).await.into_iter().collect()
 }
 
 /// Copies namespaces that the meta shard has accepted to the data shards among `shards`.

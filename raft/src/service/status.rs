@@ -10,6 +10,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use steadfast_codec::types::{Database, LeaderTerm, ShardId};
 use steadfast_state::keyspace::usage::KeyTotals;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
@@ -22,6 +23,8 @@ use crate::node::api::{ClientRoutingTable, LocalClusterStatus, NodeReport, Redis
 use crate::replica::Shard;
 use crate::replica::namespaces::NamespaceCacheStats;
 use crate::transport::exchange::ClientPorts;
+
+const RESTORING_REASON: &str = "a restore has not ended; wait for it, repeat it, or run `steadfast restore --abandon`";
 
 impl Node {
     /// Returns what this node knows, without asking anyone.
@@ -40,7 +43,13 @@ impl Node {
 
     /// Returns why this node should not be sent requests, or `None` if it may.
     pub fn why_not_ready(&self) -> Option<String> {
-        self.inner.monitor.why_not_ready()
+        // Peers are not told of a restore: they know, and changes of membership must go on.
+        let is_restoring = || {
+            let is_closed = |it: &Shard| it.is_leader() && it.read_applied_state().state.restore_fence().is_up();
+            self.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_up()
+                || self.local_data_shards().iter().any(is_closed)
+        };
+        self.inner.monitor.why_not_ready().or_else(|| is_restoring().then(|| RESTORING_REASON.to_owned()))
     }
 
     /// Returns where keys are, as this node knows it, without asking anyone.

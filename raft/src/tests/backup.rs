@@ -24,7 +24,7 @@ async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
                 let content = decompress(&it).expect("it is valid");
                 loaders.last_mut().expect("it has begun").feed(&content).expect("it is valid");
             }
-            BackupBlock::Header(_) | BackupBlock::End => {}
+            BackupBlock::Header(_) | BackupBlock::MemoryLimits(_) | BackupBlock::End => {}
         }
     }
     decoder.finish().expect("it has ended");

@@ -55,6 +55,7 @@ mod probe;
 mod reads;
 mod replicas;
 mod reports;
+mod restore;
 mod scripts;
 mod scrub;
 mod sessions;

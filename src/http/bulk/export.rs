@@ -24,7 +24,7 @@ use steadfast_cli::api::header;
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, Database};
+use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{
     KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, ResponseHeader,
 };
@@ -208,15 +208,18 @@ impl ExportStream {
         self.page_headers = page.headers;
         let mut out = Vec::new();
         // The remaining TTL is relative to now.
-        let now_ms = self.node.wall_ms();
+        let (now_ms, shard_of) = (self.node.wall_ms(), self.node.slot_to_shard_fn());
         let mut upto = page.covered_up_to;
         let mut keys = page.keys.into_iter().peekable();
         while let Some(listed) = keys.next() {
-            let line = Line { db: self.db.number(), ..key_line(&listed, now_ms) };
+            let shard = listed.expires_in.and_then(|_| shard_of(Slot::for_key_bytes(&listed.key)));
+            let log_time = self.page_headers.iter().find(|it| Some(it.shard) == shard).map(|it| it.log_time);
+            let line = Line { db: self.db.number(), ..key_line(&listed, now_ms, log_time) };
             match &listed.content {
                 Some(KeyContent::Value(_)) => line.push_to(&mut out),
                 Some(KeyContent::Collection(collection)) => {
-                    items::collection_lines(line, collection).for_each(|line| line.push_to(&mut out));
+                    items::collection_lines(line, collection)
+                        .for_each(|line| self.push_items(&listed.key, line, &mut out));
                 }
                 None => {
                     self.large_collection = Some(CollectionExport::new(self.db, &listed, line, &self.page_headers));
@@ -239,7 +242,7 @@ impl ExportStream {
         let mut out = Vec::new();
         if let Some(line) = line {
             self.params.keys += u64::from(!line.more);
-            line.push_to(&mut out);
+            self.push_items(large.key(), line, &mut out);
         }
         match then {
             CollectionExportStep::Continue => self.large_collection = Some(large),
@@ -250,9 +253,18 @@ impl ExportStream {
             }
             CollectionExportStep::Reread => {}
             // The keys after it have not been read yet.
-            CollectionExportStep::End => return Ok(self.end_page(Some(large.into_key()), out)),
+            CollectionExportStep::End => return Ok(self.end_page(Some(large.key().clone()), out)),
         }
         Ok(out.into())
+    }
+
+    /// Appends a line, with the deadlines of its fields by the wall clock.
+    fn push_items(&self, key: &[u8], mut line: Line, out: &mut Vec<u8>) {
+        if let Some(deadlines) = &mut line.fields_expire_at_ms {
+            let lead_ms = self.node.log_time_lead_ms(key);
+            deadlines.iter_mut().for_each(|it| *it = items::shift_field_deadline(*it, -lead_ms));
+        }
+        line.push_to(out);
     }
 
     /// Ends the page after this key, or else its database, and after the last database the export.
@@ -282,15 +294,14 @@ impl ExportStream {
     }
 }
 
-/// Returns the line of a key, as of `now_ms`, without the items of a collection.
-fn key_line(listed: &ListedKey, now_ms: u64) -> Line {
+/// Returns the line of a key, as of `now_ms` and of its shard's `log_time`, without the items of a collection.
+fn key_line(listed: &ListedKey, now_ms: u64, log_time: Option<LogTime>) -> Line {
     let line = match &listed.content {
         Some(KeyContent::Value(value)) => items::string_line(&listed.key, value),
         Some(KeyContent::Collection(_)) | None => Line::of_key(&listed.key),
     };
-    let ttl_ms = listed.expires_in.map(|ttl| ttl.0);
-    let expires_at_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
-    Line { ttl_ms, expires_at_ms, ..line }
+    let deadline = log_time.zip(listed.expires_in).map(|(now, ttl)| now.0.saturating_add(ttl.0));
+    items::with_expiry(line, listed.expires_in, now_ms, deadline)
 }
 
 #[cfg(test)]
@@ -344,8 +355,8 @@ mod tests {
             expires_in: left_ms.map(TtlMs),
         };
         let mut out = Vec::new();
-        key_line(&listed(b"a\n", b"\"\0", None), 1_000).push_to(&mut out);
-        key_line(&listed(b"\xff", b"\xfe", Some(30)), 1_000).push_to(&mut out);
+        key_line(&listed(b"a\n", b"\"\0", None), 1_000, None).push_to(&mut out);
+        key_line(&listed(b"\xff", b"\xfe", Some(30)), 1_000, Some(LogTime(9_000))).push_to(&mut out);
         let expected = "{\"key\":\"a\\n\",\"value\":\"\\\"\\u0000\"}\n\
                     {\"key64\":\"_w\",\"value64\":\"_g\",\"ttl_ms\":30,\"expires_at_ms\":1030}\n";
         assert_eq!(String::from_utf8(out).expect("text"), expected);

@@ -19,7 +19,7 @@ use steadfast_raft::service::views::{CollectionSnapshotHandle, CollectionViewErr
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
 
-use crate::items::{CollectionExportEncoder, string_line};
+use crate::items::{CollectionExportEncoder, string_line, with_expiry};
 
 /// Maximum items per `ITEMS`; fewer if they are large.
 const ITEMS_PER_CALL: &str = "4096";
@@ -85,8 +85,8 @@ impl CollectionExport {
         Self { db, listed: listed.clone(), first, lines, source: CollectionExportReadMode::Unopened(seen.to_vec()) }
     }
 
-    pub(super) fn into_key(self) -> Bytes {
-        self.listed.key
+    pub(super) fn key(&self) -> &Bytes {
+        &self.listed.key
     }
 
     /// Returns the next line, if there is one yet, and what is to be done then.
@@ -125,9 +125,8 @@ impl CollectionExport {
         let Some((found, value)) = found.as_ref().and_then(|found| Some((found, found.string_value()?))) else {
             return Ok((None, CollectionExportStep::Reread));
         };
-        let ttl_ms = found.expires_in.map(|ttl| ttl.0);
-        let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
-        let line = Line { db: self.db.number(), ttl_ms, expires_at_ms, ..string_line(&self.listed.key, value) };
+        let line = Line { db: self.db.number(), ..string_line(&self.listed.key, value) };
+        let line = with_expiry(line, found.expires_in, node.wall_ms(), self.first.expires_at_ms);
         Ok((Some(line), CollectionExportStep::End))
     }
 
@@ -140,9 +139,8 @@ impl CollectionExport {
         let key = Key::new(self.db, self.listed.key.clone()).expect("it is stored");
         match node.open_collection_view(key, seen, deadline).await {
             Ok(Some(view)) => {
-                let ttl_ms = view.expires_in().map(|ttl| ttl.0);
-                let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
-                let first = Line { ttl_ms, expires_at_ms, ..self.first.clone() };
+                let first =
+                    with_expiry(self.first.clone(), view.expires_in(), node.wall_ms(), self.first.expires_at_ms);
                 self.lines = CollectionExportEncoder::new(first, view.kind());
                 self.source = CollectionExportReadMode::View(view);
             }

@@ -20,6 +20,7 @@ use axum::http::HeaderName;
 use steadfast_cli::api::header;
 
 pub(super) use self::export::stream_export;
+pub(crate) use self::import::check_line;
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::problem;
 use super::response::HttpHandlerResult;

@@ -6,19 +6,23 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use steadfast_cli::api::backup::{BeginRestoreRequest, FinishRestoreRequest, RestoreNeeds, StoredBackup};
+use steadfast_cli::api::backup::{
+    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreNeeds, RestoreTarget,
+    StartRestoreRequest, StartedRestore, StoredBackup,
+};
 use steadfast_cli::api::key::from_key64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, limits};
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::backup::BackupStream;
-use steadfast_raft::service::restore::{ClusterSettings, RestoreError};
+use steadfast_raft::service::restore::{ClusterSettings, RestoreError, RestoreStart};
+use steadfast_state::entry::meta::RestoreFence;
 
-use super::setting;
+use super::{setting, view};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
-use crate::http::response::HttpHandlerResult;
+use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "use `steadfast backup` and `steadfast restore`";
 /// In base64, and with room for namespaces.
@@ -61,11 +65,56 @@ pub(in crate::http) async fn begin_restore(
 ) -> HttpHandlerResult {
     let (BeginRestoreRequest { backup, bytes, revision, needs }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
+    let (revision, holder) = (parse_revision(revision)?, RestoreFence::UNNAMED_HOLDER);
+    check_settings(needs, app.node.tuning())?;
+    let start = RestoreStart { backup, revision, holder, is_renewal: false };
+    no_content(app, Box::pin(app.node.start_unnamed_restore(start, bytes, deadline)).await)
+}
+
+pub(in crate::http) async fn check_restore(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (CheckRestoreRequest { backup, needs }, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
+    check_settings(needs, app.node.tuning())?;
+    let obstacle = match app.node.check_restore(backup, deadline).await {
+        Err(error @ RestoreError::Request(_)) => return Err(to_problem(app, &error)),
+        checked => checked.err().map(|refusal| refusal.to_string()),
+    };
+    let memory_limits = app.node.memory_limits_of_nodes().into_iter().map(|(node, bytes)| (node.0, bytes)).collect();
+    let routing = view::routing_to_wire(&app.node.routing_info());
+    Ok(json_response(StatusCode::OK, &RestoreTarget { obstacle, routing, memory_limits }))
+}
+
+pub(in crate::http) async fn start_restore(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (StartRestoreRequest { backup, revision, holder, is_renewal }, deadline) =
+        setting::read_json_request(app, request, EXAMPLE).await?;
+    let start = RestoreStart { backup, revision: parse_revision(revision)?, holder: holder.get(), is_renewal };
+    let attempt = Box::pin(app.node.start_restore(start, deadline)).await.map_err(|error| to_problem(app, &error))?;
+    Ok(json_response(StatusCode::OK, &StartedRestore { attempt }))
+}
+
+pub(in crate::http) async fn abandon_restore(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
+    let abandoned =
+        Box::pin(app.node.abandon_restore(deadline)).await.map_err(|error| to_problem(app, &error.into()))?;
+    Ok(json_response(StatusCode::OK, &AbandonedRestore { abandoned }))
+}
+
+fn parse_revision(revision: u64) -> Result<Revision, Box<Problem>> {
     if REVISION_MAX < revision {
         return Err(ErrorCode::BadParameter.with_hint(format!("no cluster has reached revision {revision}"), EXAMPLE));
     }
-    check_settings(needs, app.node.tuning())?;
-    no_content(app, app.node.begin_restore(backup, (bytes, Revision(revision)), deadline).await)
+    Ok(Revision(revision))
 }
 
 /// Names all settings that are too low, since raising one takes a restart.
@@ -96,9 +145,9 @@ pub(in crate::http) async fn finish_restore(
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (FinishRestoreRequest { backup, settings64 }, deadline) =
+    let (FinishRestoreRequest { backup, settings64, attempt }, deadline) =
         setting::read_json_request_up_to(app, request, EXAMPLE, SETTINGS_BYTES_MAX).await?;
-    no_content(app, app.node.finish_restore(backup, &parse_settings(&settings64)?, deadline).await)
+    no_content(app, Box::pin(app.node.finish_restore(backup, attempt, &parse_settings(&settings64)?, deadline)).await)
 }
 
 fn parse_settings(settings64: &str) -> Result<ClusterSettings, Box<Problem>> {
@@ -108,11 +157,16 @@ fn parse_settings(settings64: &str) -> Result<ClusterSettings, Box<Problem>> {
 }
 
 fn no_content(app: &HttpSharedState, result: Result<(), RestoreError>) -> HttpHandlerResult {
-    match result {
-        Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
-        Err(RestoreError::Request(error)) => {
-            Err(request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status()))
-        }
-        Err(refused) => Err(ErrorCode::RestoreRefused.with_detail(refused.to_string())),
+    result.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|error| to_problem(app, &error))
+}
+
+fn to_problem(app: &HttpSharedState, error: &RestoreError) -> Box<Problem> {
+    if let RestoreError::Request(error) = error {
+        return request_error_to_problem(error, ReadOrWrite::Write, &app.node.status());
     }
+    if let RestoreError::OtherBackup(_) = error {
+        let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with FLUSHALL";
+        return ErrorCode::RestoreRefused.with_hint(error.to_string(), hint);
+    }
+    ErrorCode::RestoreRefused.with_detail(error.to_string())
 }

@@ -447,6 +447,12 @@ error_codes! {
     RestoreRefused = "restore-refused", 409, "The backup cannot be restored here",
         advice: "restore into an empty cluster that is large enough",
         hint: "restore into an empty cluster that is large enough: see `steadfast cluster init --help`";
+    /// another restore has begun since, or this one was abandoned
+    RestoreSuperseded = "restore-superseded", 409, "This restore may no longer write",
+        advice: "leave the cluster to the other restore; `steadfast cluster status` shows whether it has ended";
+    /// a restore has begun, and has neither ended nor been abandoned
+    Restoring = "restoring", 503, "The cluster is being restored",
+        advice: "wait; if the restore was interrupted, [repeat or abandon it](backup.md#an-unfinished-restore)";
     /// the cluster has too many sessions and waiters, or the session too many locks or keys
     SessionsFull = "sessions-full", 507, "Sessions are at a limit",
         advice: "close sessions, release locks or delete ephemeral keys",

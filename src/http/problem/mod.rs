@@ -23,6 +23,7 @@ use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{
     self, BootstrapError, LocalClusterStatus, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause,
 };
+use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::QuotaOrValueSizeLimit;
 use steadfast_state::entry::session::SessionError;
@@ -166,6 +167,8 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
         },
         RequestRefusal::Session(error) => session_error_code(*error),
         RequestRefusal::Idempotency(error) => idempotency_error_code(*error),
+        RequestRefusal::Restore(RestoreRefusal::InProgress) => ErrorCode::Restoring,
+        RequestRefusal::Restore(RestoreRefusal::Superseded) => ErrorCode::RestoreSuperseded,
         RequestRefusal::OldRelease => ErrorCode::OldRelease,
         RequestRefusal::Overloaded { .. } => ErrorCode::Overloaded,
         RequestRefusal::LogFull { .. } => ErrorCode::LogFull,
@@ -221,6 +224,7 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
             | RequestRefusal::OverLimit(_)
             | RequestRefusal::Session(_)
             | RequestRefusal::Idempotency(_)
+            | RequestRefusal::Restore(_)
             | RequestRefusal::Stopping { .. } => None,
         },
         RequestError::Redirect(redirect) => Some(redirect.node).filter(|_| redirect.is_leader),
@@ -294,6 +298,7 @@ mod tests {
             (RequestRefusal::OldRelease, 503, "old-release"),
             (RequestRefusal::Stopping { node: NODE }, 503, "stopping"),
             (RequestRefusal::Halted { shard: SHARD, node: NODE, why }, 503, "halted"),
+            (RequestRefusal::Restore(RestoreRefusal::InProgress), 503, "restoring"),
         ];
         for (refusal, ..) in &all {
             match refusal {
@@ -311,6 +316,7 @@ mod tests {
                 | RequestRefusal::KeyFull { .. }
                 | RequestRefusal::TooLarge { .. }
                 | RequestRefusal::OverLimit(_)
+                | RequestRefusal::Restore(_)
                 | RequestRefusal::Session(_)
                 | RequestRefusal::Idempotency(_)
                 | RequestRefusal::Stopping { .. }

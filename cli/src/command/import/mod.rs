@@ -34,7 +34,7 @@ mod limits;
 mod memcached;
 mod redis;
 mod socket;
-mod source;
+pub(super) mod source;
 #[cfg(test)]
 mod tests;
 

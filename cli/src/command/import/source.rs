@@ -296,7 +296,8 @@ impl ImportSource {
     }
 }
 
-pub(super) fn decompress_if_gzip(bytes: impl Read + 'static) -> io::Result<Box<dyn Read>> {
+/// Goes by the first bytes, whatever the name of the file.
+pub fn decompress_if_gzip(bytes: impl Read + 'static) -> io::Result<Box<dyn Read>> {
     let (head, bytes) = peek_head(Box::new(bytes), GZIP_MAGIC.len() as u64)?;
     Ok(if head == GZIP_MAGIC { Box::new(MultiGzDecoder::new(bytes)) } else { bytes })
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::Instant;
@@ -15,8 +16,6 @@ use super::warnings::{self, ClusterWarning, ClusterWarningInputs};
 use crate::replica::Shard;
 use crate::transport::exchange::NodeHealthReport;
 
-/// Memory is full when less than 1/N of the limit is free.
-const FREE_MEMORY_DIVISOR: u64 = 64;
 /// How long a refused write indicates full memory, unless memory is freed.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long after an import evictions are attributed to it: followers request them once a second.
@@ -115,7 +114,7 @@ impl StatusMonitor {
             policy: table.cluster_map().eviction_policy(),
             nodes,
             hosts: hosts.collect(),
-            is_restoring: table.cluster_map().restore().is_some_and(|restore| !restore.is_complete),
+            is_restoring: table.cluster_map().has_unfinished_restore(),
         })
     }
 

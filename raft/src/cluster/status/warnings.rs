@@ -70,7 +70,9 @@ fn warn_restore_unfinished(observed: &ClusterWarningInputs) -> Option<ClusterWar
         code: "restore-unfinished",
         nodes: Vec::new(),
         message: "a restore has not finished, so keys, users and settings may be missing".to_owned(),
-        advice: "if it was interrupted, repeat `steadfast restore FILE`".to_owned(),
+        advice:
+            "if it was interrupted, repeat `steadfast restore FILE`, or give it up with `steadfast restore --abandon`"
+                .to_owned(),
     })
 }
 

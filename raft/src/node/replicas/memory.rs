@@ -6,6 +6,7 @@ use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::meta::RestoreFence;
 use steadfast_state::machine::MemoryGrowth;
 use steadfast_state::machine::ShardStateMachine;
 
@@ -69,7 +70,8 @@ impl LocalReplicas {
         let holdings = |policy| shards.iter().map(|shard| shard.memory_usage(policy)).collect();
         let mut budgets = self.capacity.divide_budgets(holdings).into_iter().flatten();
         let with_budget = |shard: Shard| {
-            let budget = budgets.next();
+            // A budget from the time of a restore would outlive it, and evict the keys that have come since.
+            let budget = budgets.next().filter(|_| !shard.read_applied_state().state.restore_fence().is_up());
             shard.set_has_recently_used_keys(budget.is_some_and(|it| it.is_warm));
             (shard, budget)
         };
@@ -114,6 +116,11 @@ impl LocalReplicas {
         let keys_fit =
             key_bytes_max.is_none_or(|max| shard.read_applied_state().state.largest_value_bound_after(command) <= max);
         if keys_fit && self.has_memory_for(shard, bound_bytes, ShardStateMachine::growth_max(command)) {
+            return Ok(());
+        }
+        // A restore has been found to fit before it began, and a full cache may take a little more than the limit.
+        let holder = shard.read_applied_state().state.restore_fence().holder;
+        if holder.is_some_and(|holder| holder != RestoreFence::UNNAMED_HOLDER) {
             return Ok(());
         }
         self.check_growth_fits(shard, shard.estimate_growth(command).await)

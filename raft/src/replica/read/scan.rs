@@ -44,7 +44,7 @@ pub struct ShardScanPage {
     pub covered_up_to: Option<Bytes>,
     /// The shard's count of mutations as of the scan.
     pub applied: Revision,
-    /// The shard's time as of the scan.
+    /// The time from which its keys' TTLs count. Before release 0.4 it may be earlier.
     pub log_time: LogTime,
     /// The version of the slot map that the shard knows.
     pub epoch: SlotMapEpoch,
@@ -169,6 +169,7 @@ impl Shard {
             for TtlMs(left_ms) in stretch.keys.iter_mut().filter_map(|it| it.expires_in.as_mut()) {
                 *left_ms = left_ms.saturating_sub(passed_ms).max(1);
             }
+            stretch.log_time.0 += passed_ms;
             Ok(stretch)
         };
         self.read_within_staleness(look, max, deadline).await
@@ -188,7 +189,7 @@ fn scan_page_unless_expiry_due(
     for (looked, (key, stored)) in state.scan(scan.db, &scan.prefix, &scan.from).enumerate() {
         // There is one more at least.
         if looked == limits::SCAN_VISITS_MAX || keys.len() == keys_max || room == 0 {
-            return due.map_or(Ok(to_scan_page(state, keys, upto)), Err);
+            return due.map_or(Ok(to_scan_page(state, keys, upto, stamp)), Err);
         }
         upto = Some(key);
         let Some(stored) = stored else { continue };
@@ -199,7 +200,7 @@ fn scan_page_unless_expiry_due(
         room = room.saturating_sub(key.len() + listed.content.as_ref().map_or(0, content_bytes));
         keys.push(listed);
     }
-    due.map_or(Ok(to_scan_page(state, keys, None)), Err)
+    due.map_or(Ok(to_scan_page(state, keys, None, stamp)), Err)
 }
 
 fn content_bytes(content: &KeyContent) -> usize {
@@ -221,12 +222,12 @@ fn to_listed_key(stored: &StoredKeyValue, with_values: bool, stamp: LogTime) -> 
     }
 }
 
-fn to_scan_page(state: &ShardStateMachine, keys: Vec<ListedKey>, upto: Option<&[u8]>) -> ShardScanPage {
+fn to_scan_page(state: &ShardStateMachine, keys: Vec<ListedKey>, upto: Option<&[u8]>, stamp: LogTime) -> ShardScanPage {
     ShardScanPage {
         keys,
         covered_up_to: upto.map(Bytes::copy_from_slice),
         applied: state.revision(),
-        log_time: state.now(),
+        log_time: stamp,
         epoch: state.epoch(),
     }
 }

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
+use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::{Decode, limits};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
 
-/// A full node keeps 1/N of its limit free, so that the shards' shares can change.
-const FREE_MEMORY_DIVISOR: u64 = 64;
-/// It reclaims 1/N of that reserve with each budget.
+/// A full node reclaims 1/N of its reserve with each budget.
 const RECLAIM_DIVISOR: u64 = 8;
 /// Warm replicas may exceed the limit by 1/N of it, and an entry, until cold ones have evicted.
 const OVERDRAFT_DIVISOR: u64 = 16;

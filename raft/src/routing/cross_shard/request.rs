@@ -17,7 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest, RequestOrigin};
 use super::run::BatchRun;
 use crate::node::api::{
-    ForwardingMode, FreshnessGuarantee, InflightLimitKind, RequestError, ShardResponse, UnknownOutcomeCause,
+    ForwardingMode, FreshnessGuarantee, InflightLimitKind, RequestError, RequestRefusal, ShardResponse,
+    UnknownOutcomeCause,
 };
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -94,6 +95,8 @@ impl RequestRouter {
         let mut needs = BatchNeeds { is_alone: false, hold_time };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
+            // The shards would refuse to prepare, but could not say why.
+            meta.read_applied_state().state.check_restore_fence(request).map_err(RequestRefusal::Restore)?;
             match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin), needs, deadline).await? {
                 CommitVerdict::Done(result) => {
                     let now = meta.time().current_log_time().unwrap_or_default();

@@ -61,6 +61,7 @@ layout!(enum RequestRefusal, "refusal" {
     15 => TooLarge { why: TruncatedU16Text },
     16 => Session(error),
     17 => Idempotency(error),
+    20 => Restore(refusal),
 } except Forbidden);
 layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies, 6 => Locks, 7 => Commits });
 

@@ -227,6 +227,7 @@ pub(super) fn is_transient(error: &RequestError) -> bool {
             | RequestRefusal::TooLarge { .. }
             | RequestRefusal::Session(_)
             | RequestRefusal::Idempotency(_)
+            | RequestRefusal::Restore(_)
             | RequestRefusal::OverLimit(_) => false,
         },
     }

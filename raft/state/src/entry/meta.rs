@@ -79,6 +79,58 @@ pub enum MetaCommand {
     ScheduleFlush(LogTime),
     /// Records that the flush of this time has run, or is not to. Ignored unless that one is scheduled.
     EndFlush(LogTime),
+    /// Replaces the fence of any shard. Ignored unless its number is higher. Since 0.4, as is the next.
+    RestoreFence(RestoreFence),
+    /// Runs a command, which is not one of these itself, if that attempt holds the fence.
+    ByRestore {
+        attempt: u64,
+        command: Box<Self>,
+    },
+}
+
+/// Keeps all writes but those of one restore out of a shard. Shard 0 decides it, and the others copy it from there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreFence {
+    /// It counts the changes, so of two that were made from the same fence only one is applied. It is also the
+    /// *attempt* that the holder's writes name.
+    pub number: u64,
+    /// A number that the restoring process has drawn. `None`: the fence is down.
+    pub holder: Option<u64>,
+}
+
+/// Why a fence refuses a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreRefusal {
+    #[error(
+        "the cluster takes no writes until its restore has ended; if that was interrupted, repeat `steadfast restore \
+         FILE`, or give it up with `steadfast restore --abandon`"
+    )]
+    InProgress,
+    #[error("another restore has taken this one's place, or it was abandoned")]
+    Superseded,
+}
+
+impl RestoreFence {
+    /// The holder that stands for the command of release 0.3, whose requests name no attempt.
+    pub const UNNAMED_HOLDER: u64 = 0;
+
+    #[must_use]
+    pub fn next(self, holder: Option<u64>) -> Self {
+        Self { number: self.number + 1, holder }
+    }
+
+    pub fn is_up(self) -> bool {
+        self.holder.is_some()
+    }
+
+    /// Decides on a write by this attempt of a restore, or else by a client.
+    pub fn admit(self, attempt: Option<u64>) -> Result<(), RestoreRefusal> {
+        match attempt {
+            _ if attempt == self.holder.map(|_| self.number) => Ok(()),
+            Some(_) => Err(RestoreRefusal::Superseded),
+            None => Err(RestoreRefusal::InProgress),
+        }
+    }
 }
 
 /// The backup that was last restored into a cluster.

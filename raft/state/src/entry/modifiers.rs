@@ -1,8 +1,8 @@
 //! What a request may carry besides its conditions and commands. Since 0.3.
 
 use bytes::Bytes;
-use steadfast_codec::layout;
 use steadfast_codec::types::{LogTime, Revision, TtlMs};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layout};
 
 use super::session::{Fence, SessionId};
 
@@ -18,6 +18,8 @@ pub struct RequestModifiers {
     pub is_sequential: bool,
     /// Only in the writes that replace a script: the record of that script's request.
     pub record: Option<IdempotencyRecord>,
+    /// It is a write of a restore, and refused unless this attempt holds the [fence](super::meta::RestoreFence). Since 0.4.
+    pub restore_attempt: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +71,7 @@ pub enum IdempotencyError {
 
 impl RequestModifiers {
     pub(crate) const NONE: Self =
-        Self { idempotency: None, fence: None, owner: None, is_sequential: false, record: None };
+        Self { idempotency: None, fence: None, owner: None, is_sequential: false, record: None, restore_attempt: None };
 
     /// Returns them as a request holds them.
     pub fn boxed(self) -> Option<Box<Self>> {
@@ -85,7 +87,18 @@ impl RequestModifiers {
     }
 }
 
-layout!(struct RequestModifiers { idempotency, fence, owner, is_sequential, record });
+/// A field that release 0.3 lacks: the [request](super::codec) has it in front of the others.
+struct InFront;
+
+impl<T: Default> CustomFieldCodec<T> for InFront {
+    fn put(&self, _: &T, _: &mut impl ByteSink) {}
+
+    fn get(&self, _: &mut impl ByteSource) -> Result<T, DecodeError> {
+        Ok(T::default())
+    }
+}
+
+layout!(struct RequestModifiers { idempotency, fence, owner, is_sequential, record, restore_attempt: InFront });
 layout!(struct KeyOwner { session, restricted_to });
 layout!(struct Idempotency { id, sequence, fingerprint, ttl, table_bytes_max });
 layout!(struct IdempotencyRecord { id, deadline, sequence, fingerprint, revision, log_time, result });

@@ -5,6 +5,7 @@ use steadfast_codec::types::{LogTime, Revision, SlotMapEpoch, Value};
 
 use super::call::RedisReply;
 use super::increment::{IncrementError, IncrementResult};
+use super::meta::RestoreRefusal;
 use super::modifiers::IdempotencyError;
 use super::namespace::NamespaceViolation;
 use super::session::{SessionError, SessionResult};
@@ -36,6 +37,8 @@ pub enum LogCommandResult {
     NoUpload,
     /// A commit across shards has locked one of its slots, so nothing changed.
     Locked,
+    /// The fence of a restore has refused it, so nothing changed.
+    Restore(RestoreRefusal),
     /// The shard has taken this step of a commit, or has refused it.
     TwoPhase { is_accepted: bool },
     /// The shard owns the slots of its newest `OwnSlots`, this one or a later one.

@@ -95,7 +95,8 @@ impl ShardStateMachine {
         let sessions = &self.keyspace.sessions;
         let idempotency_records = self.keyspace.idempotency.encoded_records();
         let has_tables = !sessions.is_unused() || 0 < idempotency_records.len() || 0 < self.keyspace.probe_counter;
-        let version = if ReleaseVersion::V0_4 <= self.keyspace.release().max(self.meta.release()) {
+        let has_fence = 0 < self.meta.restore_fence().number;
+        let version = if has_fence || ReleaseVersion::V0_4 <= self.keyspace.release().max(self.meta.release()) {
             CONTENT_VERSION
         } else if has_tables || self.meta.needs_version_9() {
             CONTENT_VERSION_SESSIONS
@@ -244,6 +245,8 @@ pub struct SnapshotStateLoader {
     buffer: BytesMut,
     version: u8,
     state: ShardStateMachine,
+    /// The state as it was before its first key.
+    without_keys: Option<ShardStateMachine>,
     /// The collection whose items are still being read.
     partial: Option<PartialCollection>,
     /// How many keys are still to come. `None` before the header.
@@ -333,6 +336,13 @@ impl SnapshotStateLoader {
         Ok(())
     }
 
+    /// Returns the state with the keys that have come since the last call, if there are any, and forgets those. So a
+    /// stream can be read with memory for a few keys.
+    pub fn take_keys(&mut self) -> Option<ShardStateMachine> {
+        let without_keys = self.without_keys.as_ref().filter(|_| 0 < self.state.key_count())?;
+        Some(std::mem::replace(&mut self.state, without_keys.clone()))
+    }
+
     /// Returns the state, if the stream was complete.
     pub fn finish(self) -> Result<ShardStateMachine, StateLoadError> {
         match (self.partial, self.keys_left, self.uses) {
@@ -412,6 +422,7 @@ impl SnapshotStateLoader {
                 left.decode_next(uses, &mut input)?;
             }
             (None, Some(left)) => {
+                self.without_keys.get_or_insert_with(|| self.state.clone());
                 let head = SnapshotKeyHeader::decode(&mut input, self.version)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
                 let string = ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String);

@@ -54,6 +54,7 @@ pub mod effects;
 pub mod meta;
 pub mod recovery;
 pub mod release;
+mod restore;
 mod two_phase;
 mod uploads;
 
@@ -138,7 +139,7 @@ impl ShardStateMachine {
         if was_locked && self.prepared_part().is_none() {
             self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         }
-        if let Some(eviction) = &entry.eviction {
+        if let Some(eviction) = entry.eviction.as_ref().filter(|_| !self.restore_fence().is_up()) {
             self.keyspace.record_accesses_and_evict(eviction, before, &mut changes);
         }
         ApplyOutcome { replies, changes }
@@ -301,7 +302,9 @@ impl ShardStateMachine {
                 LogCommandResult::TwoPhase { is_accepted: self.apply_two_phase_step(step, changes) }
             }
             LogCommand::OwnSlots { slots, epoch } => self.assign_slots(slots, *epoch),
-            LogCommand::Meta(command) => self.apply_meta_command(command),
+            LogCommand::Meta(command) => self
+                .admit_meta_command(command)
+                .map_or_else(LogCommandResult::Restore, |it| self.apply_meta_command(it)),
         };
         self.reply_with(result)
     }
@@ -339,8 +342,13 @@ impl ShardStateMachine {
         self.reply_with(LogCommandResult::Write(result))
     }
 
-    /// Returns the reply to a request that its idempotency key keeps from running.
+    /// Returns the reply to a request that its idempotency key or a restore keeps from running.
     fn replay_or_refuse(&self, request: &WriteRequest) -> Option<LogCommandReply> {
+        let refusal = || self.check_restore_fence(request).err().map(LogCommandResult::Restore);
+        self.replay(request).or_else(|| Some(self.reply_with(refusal()?)))
+    }
+
+    fn replay(&self, request: &WriteRequest) -> Option<LogCommandReply> {
         let found = self.keyspace.idempotency.find(request.modifiers().idempotency.as_ref()?, self.now());
         Some(match found.transpose()? {
             Ok(record) => {

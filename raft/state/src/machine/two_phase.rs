@@ -88,9 +88,9 @@ impl ShardStateMachine {
             LogCommand::Write(request) => self.is_write_blocked(request),
             // The part's writes depend on these.
             LogCommand::OwnSlots { .. }
-            | LogCommand::Meta(MetaCommand::Namespaces(_) | MetaCommand::RaiseRevision(_)) => {
-                self.prepared_part().is_some()
-            }
+            | LogCommand::Meta(
+                MetaCommand::Namespaces(_) | MetaCommand::RaiseRevision(_) | MetaCommand::RestoreFence(_),
+            ) => self.prepared_part().is_some(),
             LogCommand::Meta(_) | LogCommand::TwoPhase(_) => false,
         }
     }
@@ -115,8 +115,10 @@ impl ShardStateMachine {
         let prepared = self.prepared_part().map(|part| part.id);
         match step {
             TwoPhaseStep::Prepare { part, writes } => {
-                let is_valid =
-                    prepared.is_none() && self.two_phase.last_id < part.id && self.revision() == part.revision_before;
+                let is_valid = prepared.is_none()
+                    && !self.restore_fence().is_up()
+                    && self.two_phase.last_id < part.id
+                    && self.revision() == part.revision_before;
                 if is_valid {
                     self.two_phase.last_id = part.id;
                     self.two_phase.append(writes);

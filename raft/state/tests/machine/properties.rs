@@ -275,6 +275,8 @@ impl ReferenceStateModel {
             | MetaCommand::Restore(_)
             | MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
+            | MetaCommand::RestoreFence(_)
+            | MetaCommand::ByRestore { .. }
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
             MetaCommand::Announce { node, addresses } => {
                 for (_, told) in self.nodes.iter_mut().filter(|(it, _)| it == node) {

@@ -1,8 +1,11 @@
 //! What backups, restores and recoveries log and store.
 
-use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
+use bytes::Bytes;
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{Decode, Encode};
-use steadfast_state::entry::meta::{MetaCommand, RestoreRecord};
+use steadfast_state::entry::meta::{MetaCommand, RestoreFence, RestoreRecord};
+use steadfast_state::entry::modifiers::RequestModifiers;
+use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::SnapshotStateLoader;
@@ -14,6 +17,7 @@ use super::codec::unhex;
 #[test]
 fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
     let (mut state, record) = (ShardStateMachine::default(), RestoreRecord { backup: 7, is_complete: true });
+    let fence = RestoreFence { number: 2, holder: Some(3) };
     for (command, hex) in [
         (MetaCommand::BackupStored(LogTime(9)), "0d 0000000000000009"),
         (MetaCommand::BackupStored(LogTime(8)), "0d 0000000000000008"),
@@ -21,6 +25,8 @@ fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
         (MetaCommand::RaiseRevision(Revision(5)), "0f 0000000000000005"),
         (MetaCommand::RaiseRevision(Revision(4)), "0f 0000000000000004"),
         (MetaCommand::CompareStates, "10"),
+        (MetaCommand::RestoreFence(fence), "14 0000000000000002 01 0000000000000003"),
+        (MetaCommand::ByRestore { attempt: 2, command: MetaCommand::CompareStates.into() }, "15 0000000000000002 10"),
     ] {
         assert_eq!((command.to_bytes(), MetaCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(command.clone())));
         let commands = vec![LogCommand::Meta(command)];
@@ -31,6 +37,19 @@ fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
     let loaded = loader.finish().expect("it is whole");
     let map = loaded.cluster_map();
     assert_eq!((loaded.revision(), map.last_backup_at(), map.restore()), (Revision(5), Some(LogTime(9)), Some(record)));
+    assert_eq!(map.restore_fence(), fence);
+    assert!(MetaCommand::from_bytes(unhex("15 0000000000000002 15 0000000000000002 10")).is_err());
+}
+
+#[test]
+fn write_of_a_restore_matches_golden_bytes() {
+    let modifiers = RequestModifiers { restore_attempt: Some(2), ..RequestModifiers::default() }.boxed();
+    let delete = KeyCommand::Delete(Key::try_from(Bytes::from("k")).expect("it is short"));
+    let (write, hex) = (
+        LogCommand::Write(WriteRequest { modifiers, ..delete.into() }),
+        "14 0000000000000002 0000000000 02 00 0001 6b",
+    );
+    assert_eq!((write.to_bytes(), LogCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(write)));
 }
 
 #[test]
@@ -51,6 +70,9 @@ fn scheduled_flush_matches_golden_bytes_and_lasts_until_it_ends_or_a_restore_beg
         (MetaCommand::EndFlush(LogTime(9)), Some("13 0000000000000009"), Some(8)),
         (MetaCommand::EndFlush(LogTime(8)), None, None),
         (MetaCommand::ScheduleFlush(LogTime(7)), None, Some(7)),
+        (MetaCommand::RestoreFence(RestoreFence { number: 1, holder: Some(1) }), None, None),
+        (MetaCommand::RestoreFence(RestoreFence { number: 2, holder: None }), None, Some(7)),
+        (MetaCommand::Restore(RestoreRecord { backup: 0, is_complete: true }), None, Some(7)),
         (MetaCommand::Restore(record), None, None),
     ] {
         assert!(hex.is_none_or(|hex| command.to_bytes() == unhex(hex)), "{command:?}");

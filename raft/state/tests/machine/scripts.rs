@@ -508,6 +508,7 @@ fn format_reply(reply: &LogCommandReply, command: &LogCommand) -> String {
         LogCommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
         LogCommandResult::NoUpload => "no upload".into(),
         LogCommandResult::Locked => "locked".into(),
+        LogCommandResult::Restore(refusal) => format!("refused: {refusal}"),
         LogCommandResult::TwoPhase { is_accepted } => format!("accepted={is_accepted}"),
         LogCommandResult::OverLimit(violation) => format!("refused: {violation}"),
         LogCommandResult::Meta { version, changed: true } => format!("changed, version={version}"),

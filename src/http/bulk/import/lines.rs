@@ -3,32 +3,30 @@
 //! Lines with collection items become the commands that add them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
+use steadfast_cli::api::backup::RestoreNeeds;
 use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits::{self, RequestLimits};
-use steadfast_codec::types::{Database, Key, Revision, TtlMs, Value, ValueMetadata, ValueTooLong};
-use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, TtlMs, Value, ValueMetadata, ValueTooLong};
+use steadfast_raft::node::api::ValueType;
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
-use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteRequest};
+use steadfast_state::commands::{CommandSpec, validate_call_within};
+use steadfast_state::entry::call::RedisCall;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::packed_strings::PackedStrings;
 use crate::http::body;
 use crate::http::head::BUFFER_BYTES_MAX;
 use crate::http::kv::ops;
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
-use crate::items::{request_bytes_besides_item, words_per_item};
+use crate::http::problem::ErrorCode;
+use crate::items::{shift_field_deadline, words_per_item};
 
-/// Back-off when a node is overloaded.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// Bytes that an import may read for a window without a permit.
 const SMALL_BYTES: usize = 2 << 10;
 
@@ -131,8 +129,8 @@ fn line_too_long_error(max: usize) -> Box<Problem> {
 pub(super) enum ImportLine {
     Manifest(Manifest),
     Put(ImportRecord),
-    /// More items for the key of the line before.
-    MoreItems(Key, ImportItems),
+    /// More items for the key of the line before, whose expiry it may repeat.
+    MoreItems(Key, ImportItems, ImportExpiry),
     /// An export cursor; ignored.
     Cursor,
     End(End),
@@ -144,20 +142,20 @@ impl ImportLine {
     pub(super) fn check_size(&self, node: &Node, limits: RequestLimits) -> Result<(), Box<Problem>> {
         let checked = match self {
             Self::Put(ImportRecord { content: ImportContent::Value(value), .. }) => {
-                check_word(value.as_bytes(), limits)
+                check_word(value.as_bytes().len(), limits)
             }
             Self::Put(ImportRecord { key, content: ImportContent::Items(all), .. }) => {
                 all.iter().try_for_each(|items| items.check_size(key, limits))
             }
-            Self::MoreItems(key, items) => items.check_size(key, limits),
+            Self::MoreItems(key, items, _) => items.check_size(key, limits),
             Self::Manifest(_) | Self::Cursor | Self::End(_) | Self::Blank => Ok(()),
         };
         checked.map_err(|why| ErrorCode::TooLarge.with_detail(why + node.request_limits_hint()))
     }
 }
 
-fn check_word(word: &[u8], RequestLimits { value_bytes_max: bytes_max, .. }: RequestLimits) -> Result<(), String> {
-    if bytes_max < word.len() { Err(ValueTooLong { bytes: word.len(), bytes_max }.to_string()) } else { Ok(()) }
+fn check_word(bytes: usize, RequestLimits { value_bytes_max: bytes_max, .. }: RequestLimits) -> Result<(), String> {
+    if bytes_max < bytes { Err(ValueTooLong { bytes, bytes_max }.to_string()) } else { Ok(()) }
 }
 
 /// A key to store.
@@ -198,6 +196,29 @@ impl ImportExpiry {
     }
 }
 
+/// Checks a line as an import does, and raises `needs` so that a node with those settings admits it.
+pub(crate) fn check_line(text: &[u8], needs: &mut RestoreNeeds) -> Result<(), String> {
+    let (key, items) = match parse_line(text, Database::ZERO).map_err(|problem| problem.detail)? {
+        ImportLine::Put(ImportRecord { key, content: ImportContent::Value(value), .. }) => {
+            needs.value_bytes_max = needs.value_bytes_max.max(value.as_bytes().len());
+            (key, Vec::new())
+        }
+        ImportLine::Put(ImportRecord { key, content: ImportContent::Items(items), .. }) => (key, items),
+        ImportLine::MoreItems(key, items, _) => (key, vec![items]),
+        ImportLine::Manifest(_) | ImportLine::Cursor | ImportLine::End(_) | ImportLine::Blank => return Ok(()),
+    };
+    needs.key_bytes_max = needs.key_bytes_max.max(key.as_bytes().len());
+    let limits = RequestLimits { value_bytes_max: limits::LARGE_VALUE_BYTES_MAX, ..RequestLimits::V0_2 };
+    for items in &items {
+        needs.value_bytes_max = needs.value_bytes_max.max(items.longest_word_bytes());
+        needs.request_bytes_max = needs.request_bytes_max.max(items.request_bytes(&key));
+        for call in items.add_calls(&key, 0) {
+            validate_call_within(&call, ReleaseVersion::LATEST, limits).map_err(|why| why.to_string())?;
+        }
+    }
+    Ok(())
+}
+
 /// Parses a line. Its key is in `default_db` unless it names another.
 pub(super) fn parse_line(text: &[u8], default_db: Database) -> Result<ImportLine, Box<Problem>> {
     // Concatenated files may each start with a byte order mark.
@@ -233,7 +254,7 @@ fn parse_key_line(line: RawImportLine, default_db: Database) -> Result<ImportLin
         (Some(kind), Some(items)) if line.value.is_none() && line.value64.is_none() && metadata.is_default() => {
             let items = ImportItems::parse(&kind, items, line.fields_expire_at_ms).map_err(bad_line_error)?;
             if line.more {
-                return Ok(ImportLine::MoreItems(key, items));
+                return Ok(ImportLine::MoreItems(key, items, expiry));
             }
             ImportContent::Items(vec![items])
         }
@@ -271,8 +292,10 @@ pub(super) fn bad_line_error(detail: String) -> Box<Problem> {
 }
 
 /// Limits on one command, in arguments and bytes.
-const COMMAND_ARGS_MAX: usize = 4_096;
-const COMMAND_BYTES_MAX: usize = 512 << 10;
+pub(super) const COMMAND_ARGS_MAX: usize = 4_096;
+pub(super) const COMMAND_BYTES_MAX: usize = 512 << 10;
+/// Bytes of a request besides its key and an item, such as a field with its value.
+const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ImportItems {
@@ -307,12 +330,31 @@ impl ImportItems {
     }
 
     fn check_size(&self, key: &Key, limits: RequestLimits) -> Result<(), String> {
-        self.args.iter().try_for_each(|word| check_word(word, limits))?;
-        let bytes_max = limits.request_bytes_max - request_bytes_besides_item(key.as_bytes());
-        if (0..self.len()).any(|index| bytes_max < self.item_bytes(index)) {
-            return Err(format!("an item has more than the {bytes_max} bytes that request_bytes_max leaves it"));
+        check_word(self.longest_word_bytes(), limits)?;
+        let (bytes, bytes_max) = (self.request_bytes(key), limits.request_bytes_max);
+        if bytes_max < bytes {
+            return Err(format!("an item takes a request of {bytes} bytes, and request_bytes_max is {bytes_max}"));
         }
         Ok(())
+    }
+
+    fn longest_word_bytes(&self) -> usize {
+        self.args.iter().map(<[u8]>::len).max().unwrap_or(0)
+    }
+
+    /// Returns the size of the request that adds its largest item.
+    fn request_bytes(&self, key: &Key) -> usize {
+        // The key is also in a condition, and in the commands that delete it and set its TTL.
+        let besides_item = 4 * key.as_bytes().len() + REQUEST_OVERHEAD_BYTES;
+        besides_item + (0..self.len()).map(|index| self.item_bytes(index)).max().unwrap_or(0)
+    }
+
+    pub(super) fn kind(&self) -> ValueType {
+        self.kind
+    }
+
+    pub(super) fn has_field_deadlines(&self) -> bool {
+        !self.deadlines_ms.is_empty()
     }
 
     fn args_per_item(&self) -> usize {
@@ -331,9 +373,19 @@ impl ImportItems {
         self.item(index).map(<[u8]>::len).sum()
     }
 
-    /// Returns a command that adds items from `start` on to a key, and the index of the next item.
-    fn build_add_call(&self, node: &Node, key: &Key, start: usize) -> (RedisCall, usize) {
-        let end_of = |index: usize| self.deadlines_ms.get(index).copied().unwrap_or(0);
+    /// Returns the commands that add them to a key, whose shard's time is `lead_ms` ahead. They are not validated.
+    pub(super) fn add_calls(&self, key: &Key, lead_ms: i64) -> impl Iterator<Item = RedisCall> {
+        let mut start = 0;
+        std::iter::from_fn(move || {
+            let call;
+            (call, start) = (start < self.len()).then(|| self.build_add_call(key, start, lead_ms))?;
+            Some(call)
+        })
+    }
+
+    /// Returns a command that adds items from `start` on, and the index of the next item.
+    fn build_add_call(&self, key: &Key, start: usize, lead_ms: i64) -> (RedisCall, usize) {
+        let end_of = |index: usize| self.deadlines_ms.get(index).map_or(0, |it| shift_field_deadline(*it, lead_ms));
         let (end, mut next, mut bytes) = (end_of(start), start + 1, self.item_bytes(start));
         while next < self.len().min(start + COMMAND_ARGS_MAX / self.args_per_item())
             && end_of(next) == end
@@ -342,137 +394,31 @@ impl ImportItems {
             bytes += self.item_bytes(next);
             next += 1;
         }
-        let mut words = vec![Bytes::copy_from_slice(key.as_bytes())];
-        let name: &[u8] = match self.kind {
+        let mut words = Vec::new();
+        let name = match self.kind {
             ValueType::Hash if end != 0 => {
                 let (until, count) = (end.to_string().into(), (next - start).to_string().into());
                 words.extend(["PXAT".into(), until, "FIELDS".into(), count]);
-                b"HSETEX"
+                "HSETEX"
             }
-            ValueType::Hash => b"HSET",
-            ValueType::List | ValueType::String => b"RPUSH",
-            ValueType::Set => b"SADD",
-            ValueType::SortedSet => b"ZADD",
-            ValueType::Stream => b"XLOAD",
-            ValueType::Bloom => b"BF.LOAD",
+            ValueType::Hash => "HSET",
+            ValueType::List | ValueType::String => "RPUSH",
+            ValueType::Set => "SADD",
+            ValueType::SortedSet => "ZADD",
+            ValueType::Stream => "XLOAD",
+            ValueType::Bloom => "BF.LOAD",
         };
         for item in (start..next).map(|index| self.item(index).map(Bytes::copy_from_slice)) {
             // The command has the score first.
             if self.kind == ValueType::SortedSet { words.extend(item.rev()) } else { words.extend(item) }
         }
-        (node.parse_call(key.db(), name, words).expect("its items were checked"), next)
+        (call_on(key, name, words), next)
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ImportKeyAndWriteOptions<'a> {
-    pub(super) key: &'a Key,
-    /// Whether the items are appended to the existing ones.
-    pub(super) appends: bool,
-    /// Whether existing keys are left unchanged.
-    pub(super) if_absent: bool,
-    pub(super) expiry: ImportExpiry,
-}
-
-#[derive(Debug)]
-pub(super) struct ImportStoreError {
-    pub(super) problem: Box<Problem>,
-    /// Whether a part of it is.
-    pub(super) is_partial: bool,
-}
-
-impl ImportStoreError {
-    pub(super) fn from_request_error(error: &RequestError, node: &Node, is_partial: bool) -> Self {
-        Self { problem: request_error_to_problem(error, ReadOrWrite::Write, &node.status()), is_partial }
-    }
-}
-
-/// Fails if a call did. The others of its batch have taken effect.
-fn check_replies(outputs: &[RedisReply]) -> Result<(), ImportStoreError> {
-    outputs.iter().find_map(RedisReply::failure).map_or(Ok(()), |why| {
-        let why = format!("its key is now missing or incomplete, since items were refused ({why})");
-        Err(ImportStoreError {
-            problem: ErrorCode::CommandFailed.with_title("Items were not stored", why, ""),
-            is_partial: true,
-        })
-    })
-}
-
-/// Stores a collection, a command at a time.
-pub(super) async fn store_collection(
-    node: &Node,
-    place: ImportKeyAndWriteOptions<'_>,
-    items: &[ImportItems],
-    deadline: Instant,
-) -> Result<ImportLineOutcome, ImportStoreError> {
-    let ImportKeyAndWriteOptions { key, appends, if_absent, expiry } = place;
-    let word = || Bytes::copy_from_slice(key.as_bytes());
-    let parse = |name: &[u8], words| node.parse_call(key.db(), name, words).expect("these words are its own");
-    // Revision 0 stands for a missing key.
-    let batch = |revision: Option<Revision>, calls: Vec<RedisCall>| {
-        let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
-        let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
-        WriteRequest::batch(Vec::from_iter(condition), calls, BatchExecutionContext::default())
-    };
-    let mut in_part = appends;
-    // All earlier fields of a hash may have expired, while later ones live.
-    let may_be_empty = items.iter().any(|it| it.kind == ValueType::Hash && (appends || !it.deadlines_ms.is_empty()));
-    let (mut index, mut start) = (0, 0);
-    while let Some(line) = items.get(index) {
-        let (call, next) = line.build_add_call(node, key, start);
-        (index, start) = if next < line.len() { (index, next) } else { (index + 1, 0) };
-        loop {
-            let Ok(ttl) = expiry.remaining_ttl(node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
-            let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };
-            let mut calls = vec![parse(first, vec![word()]), call.clone()];
-            // Set each time: if the key expires midway, the rest must not live forever.
-            calls.extend(ttl.map(|ttl| parse(b"PEXPIRE", vec![word(), ttl.0.to_string().into()])));
-            let request = batch((if_absent && !in_part).then_some(Revision(0)), calls);
-            let error = match node.write(request, deadline).await {
-                Ok(done) => {
-                    let Some(outputs) = done.body.into_call_replies() else {
-                        return Ok(ImportLineOutcome::Kept);
-                    };
-                    check_replies(&outputs)?;
-                    if in_part && !may_be_empty && outputs[0] == RedisReply::Integer(0) {
-                        // It expired, or was evicted or deleted: the later items must not look like
-                        // the whole collection.
-                        let delete = vec![parse(b"DEL", vec![word()])];
-                        let delete = batch(Some(done.header.applied), delete);
-                        let removed = node.write(delete, deadline).await;
-                        return removed
-                            .map(|_| ImportLineOutcome::Expired)
-                            .map_err(|error| ImportStoreError::from_request_error(&error, node, true));
-                    }
-                    break;
-                }
-                Err(error) => error,
-            };
-            if !sleep_if_overload_retryable(&error, deadline).await {
-                return Err(ImportStoreError::from_request_error(&error, node, in_part));
-            }
-        }
-        in_part = true;
-    }
-    Ok(ImportLineOutcome::Stored)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ImportLineOutcome {
-    Stored,
-    Kept,
-    Expired,
-}
-
-/// Backs off if the node is overloaded, because imports have the lowest priority. Returns whether
-/// to retry.
-pub(super) async fn sleep_if_overload_retryable(error: &RequestError, deadline: Instant) -> bool {
-    // It was certainly not applied.
-    let is_busy =
-        matches!(error, RequestError::NotApplied(RequestRefusal::Overloaded { .. } | RequestRefusal::LogFull { .. }));
-    let passes = is_busy && Instant::now() + BUSY_PAUSE < deadline;
-    if passes {
-        sleep(BUSY_PAUSE).await;
-    }
-    passes
+/// Returns a call whose first argument is `key`.
+pub(super) fn call_on(key: &Key, name: &str, more: impl IntoIterator<Item = Bytes>) -> RedisCall {
+    let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
+    let args = std::iter::once(Bytes::copy_from_slice(key.as_bytes())).chain(more).collect();
+    RedisCall { operation, db: key.db(), args }
 }

@@ -16,18 +16,17 @@ use futures_util::stream::{self, FuturesUnordered};
 use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Database, Key, KeyError, NodeId, ReleaseVersion, Slot};
-use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse};
+use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::reply::WriteResult;
-use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::lines::check_line;
 use self::lines::{
-    ImportContent, ImportExpiry, ImportItems, ImportKeyAndWriteOptions, ImportLine, ImportLineOutcome,
-    ImportLineReader, ImportRecord, ImportStoreError, bad_line_error, sleep_if_overload_retryable,
+    ImportContent, ImportExpiry, ImportItems, ImportLine, ImportLineReader, ImportRecord, bad_line_error,
 };
+use self::store::{ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::json_response;
@@ -36,6 +35,7 @@ use crate::listener::DrainSignal;
 
 mod lines;
 mod packed_strings;
+mod store;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
 
@@ -68,6 +68,7 @@ struct ImportParams {
     first_line: u64,
     /// Whether existing keys are left unchanged.
     if_absent: bool,
+    restore_attempt: Option<u64>,
     /// Timeout for a stalled body, and for each window.
     timeout: Duration,
 }
@@ -127,6 +128,7 @@ pub(super) async fn run_import(
     let (head, body) = request.into_parts();
     let params = parse_import_request(&head.uri, &head.headers);
     let params = params.map_err(|problem| ImportFailure { problem, lines: 0 })?;
+    let node = &handle_for(node, &params).map_err(|problem| ImportFailure { problem, lines: 0 })?;
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let mut import = ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None };
@@ -142,6 +144,17 @@ pub(super) async fn run_import(
     }
 }
 
+/// Returns the handle that writes the lines: that of a restore, if they are its.
+fn handle_for(node: &Node, params: &ImportParams) -> Result<Node, Box<Problem>> {
+    let is_admin = node.caller_rights_if_restricted().is_ok_and(|rights| rights.is_none());
+    if params.restore_attempt.is_some() && !is_admin {
+        return Err(ErrorCode::Forbidden.with_detail("a restore takes an administrator"));
+    }
+    // This is all that tells the imports of release 0.3's restore from others.
+    let is_unnamed = is_admin && params.first_line == 2 && !params.if_absent;
+    Ok(node.for_restore(params.restore_attempt.or_else(|| node.unnamed_restore_attempt().filter(|_| is_unnamed))))
+}
+
 fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
     auth::check_origin(headers)?;
     body::reject_content_encoding(headers)?;
@@ -151,8 +164,9 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_proxy_route_mode(headers)?;
-    let query =
-        QueryParams::parse(uri, &[QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout])?;
+    let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Restore, QueryParam::Timeout];
+    let query = QueryParams::parse(uri, &known)?;
+    let restore_attempt = query.number(QueryParam::Restore)?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
     let first_line = match query.get(QueryParam::FirstLine) {
@@ -165,7 +179,7 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
             }
         },
     };
-    Ok(ImportParams { db: query.db()?.unwrap_or_default(), first_line, if_absent, timeout })
+    Ok(ImportParams { db: query.db()?.unwrap_or_default(), first_line, if_absent, restore_attempt, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
@@ -238,7 +252,7 @@ impl ImportJob<'_> {
         if self.done.ended && line != ImportLine::Blank {
             return Err(bad_line_error("there is data after the end marker".to_owned()));
         }
-        if let ImportLine::Put(ImportRecord { key, .. }) | ImportLine::MoreItems(key, _) = &line {
+        if let ImportLine::Put(ImportRecord { key, .. }) | ImportLine::MoreItems(key, ..) = &line {
             let refuse =
                 |why: KeyError| ErrorCode::BadKey.with_hint(why.to_string(), "raise that setting on this node");
             self.node.check_key_size(key.as_bytes()).map_err(refuse)?;
@@ -263,11 +277,11 @@ impl ImportJob<'_> {
                 self.last = collects.then_some(OpenImportCollection { key, expiry, result });
                 Ok(ImportAction::Put(put))
             }
-            ImportLine::MoreItems(key, items) => {
+            ImportLine::MoreItems(key, items, expiry) => {
                 if self.last.is_none() && self.lines_read + 1 == self.params.first_line {
                     // The lines before it came with another request.
                     let (key, result) = (key.clone(), Some(ImportLineOutcome::Stored));
-                    self.last = Some(OpenImportCollection { key, expiry: ImportExpiry::Never, result });
+                    self.last = Some(OpenImportCollection { key, expiry, result });
                 }
                 let last = self.last.clone().filter(|last| last.key == key);
                 let last = last.ok_or_else(|| bad_line_error("the previous line has a different key".into()))?;
@@ -281,8 +295,8 @@ impl ImportJob<'_> {
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
         let groups = group_by_shard(node, window.puts.into_values(), if_absent);
-        let writes: FuturesUnordered<_> =
-            groups.into_iter().map(|it| store_group(node, it, if_absent, deadline)).collect();
+        let writer = ImportWriter { node, if_absent, deadline };
+        let writes: FuturesUnordered<_> = groups.into_iter().map(|it| store_group(writer, it)).collect();
         let mut writes = writes.flat_map(stream::iter);
         let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
         let mut last_done = 0;
@@ -437,93 +451,37 @@ fn group_by_shard(
     keys: impl Iterator<Item = ImportWinningLineForKey>,
     if_absent: bool,
 ) -> Vec<Vec<ImportWinningLineForKey>> {
-    let (shard_of, may_group) = (node.slot_to_shard_fn(), !if_absent && ReleaseVersion::V0_3 <= node.cluster_release());
+    let shard_of = node.slot_to_shard_fn();
     let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for line in keys {
         let key = line.put.key.as_bytes();
         let is_small = matches!(&line.put.content, ImportContent::Value(it) if key.len() + it.as_bytes().len() <= GROUPED_KEY_BYTES_MAX);
-        let Some(shard) = shard_of(Slot::for_key_bytes(key)).filter(|_| may_group && is_small) else {
+        let Some(shard) = shard_of(Slot::for_key_bytes(key)).filter(|_| !if_absent && is_small) else {
             groups.push(vec![line]);
             continue;
         };
-        let group = open.entry(shard).or_default();
+        let group = open.entry((shard, matches!(line.put.expiry, ImportExpiry::At(_)))).or_default();
         group.push(line);
         if group.len() == GROUP_KEYS_MAX {
             groups.push(std::mem::take(group));
         }
     }
-    groups.into_iter().chain(open.into_values()).collect()
+    groups.into_iter().chain(open.into_values()).filter(|group| !group.is_empty()).collect()
 }
 
-/// Stores keys as one transaction. If that is refused, they are stored one by one, to learn which are at fault.
 async fn store_group(
-    node: &Node,
+    writer: ImportWriter<'_>,
     group: Vec<ImportWinningLineForKey>,
-    if_absent: bool,
-    deadline: Instant,
-) -> Vec<(ImportWinningLineForKey, Result<ImportLineOutcome, ImportStoreError>)> {
-    let now_ms = node.wall_ms();
-    let put = |ImportRecord { key, content, expiry }: &ImportRecord| {
-        let ImportContent::Value(value) = content else { return None };
-        Some(KeyCommand::Put { key: key.clone(), value: value.clone(), ttl: expiry.remaining_ttl(now_ms).ok()? })
-    };
-    let puts: Vec<_> = group.iter().filter_map(|line| put(&line.put)).collect();
-    if 1 < puts.len() {
-        let written = Box::pin(node.write(WriteRequest::transaction(Vec::new(), puts, Vec::new(), 0), deadline)).await;
-        if let Ok(ShardResponse { body: WriteResult::Executed { .. }, .. }) | Err(RequestError::Unknown(_)) = &written {
-            let result = |line: ImportWinningLineForKey| {
-                let result = match &written {
-                    _ if line.put.expiry.remaining_ttl(now_ms).is_err() => Ok(ImportLineOutcome::Expired),
-                    Ok(_) => Ok(ImportLineOutcome::Stored),
-                    Err(error) => Err(ImportStoreError::from_request_error(error, node, false)),
-                };
-                (line, result)
-            };
-            return group.into_iter().map(result).collect();
-        }
+) -> Vec<(ImportWinningLineForKey, StoreResult)> {
+    let records: Vec<_> = group.iter().map(|line| &line.put).collect();
+    if let Some(results) = writer.store_strings(&records).await {
+        return group.into_iter().zip(results).collect();
     }
     let store = async |line: ImportWinningLineForKey| {
-        let result = Box::pin(store_key(node, &line, if_absent, deadline)).await;
+        let result = Box::pin(writer.store_key(&line.put, line.more)).await;
         (line, result)
     };
     group.into_iter().map(store).collect::<FuturesUnordered<_>>().collect().await
-}
-
-async fn store_key(
-    node: &Node,
-    latest: &ImportWinningLineForKey,
-    if_absent: bool,
-    deadline: Instant,
-) -> Result<ImportLineOutcome, ImportStoreError> {
-    let ImportWinningLineForKey { put: ImportRecord { key, content, expiry }, more, .. } = latest;
-    if key.is_extended() || matches!(content, ImportContent::Value(value) if !value.metadata().is_default()) {
-        let checked = node.check_release_0_3(deadline).await;
-        checked.map_err(|error| ImportStoreError::from_request_error(&error, node, false))?;
-    }
-    let value = match content {
-        ImportContent::Value(value) => value,
-        ImportContent::Items(items) => {
-            let place = ImportKeyAndWriteOptions { key, appends: *more, if_absent, expiry: *expiry };
-            return lines::store_collection(node, place, items, deadline).await;
-        }
-    };
-    loop {
-        // Checked on each attempt: a key that expired meanwhile must not come back.
-        let Ok(ttl) = expiry.remaining_ttl(node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
-        let (key, value) = (key.clone(), value.clone());
-        let put = KeyCommand::Put { key, value, ttl };
-        let put = WriteRequest::single(put, if_absent.then_some(Predicate::Absent));
-        let error = match node.write(put, deadline).await {
-            Ok(written) => {
-                let kept = matches!(written.body, WriteResult::ConditionFailed { .. });
-                return Ok(if kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored });
-            }
-            Err(error) => error,
-        };
-        if !sleep_if_overload_retryable(&error, deadline).await {
-            return Err(ImportStoreError::from_request_error(&error, node, false));
-        }
-    }
 }
 
 #[cfg(test)]
@@ -554,6 +512,25 @@ mod tests {
             send("/v1/import?first_line=2", more).await.unwrap();
             let keys = node.count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
             assert_eq!(keys, 1, "nothing is left of a collection whose first items are gone");
+        });
+    }
+
+    #[test]
+    fn continued_hash_expires_although_its_first_lines_have_left_no_key() {
+        crate::resp::tests::with_node(1, async |node| {
+            let (phase, now_ms) = (tokio::sync::watch::Sender::default(), node.wall_ms());
+            for (expires_at_ms, keys) in [(now_ms - 1, [0, 0]), (now_ms + 9_000, [1, 0])] {
+                let line = format!(
+                    r#"{{"key": "a", "type": "hash", "items": ["f", "v"], "expires_at_ms": {expires_at_ms}, "more": true}}"#
+                );
+                let request = Request::post("/v1/import?first_line=9").header("content-type", NDJSON).body(line.into());
+                let draining = DrainSignal::new(phase.subscribe(), None);
+                Box::pin(run_import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await.unwrap();
+                for keys in keys {
+                    assert_eq!(node.count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await, Ok(keys));
+                    sleep(keys.try_into().map(|it: u32| it * Duration::from_secs(10)).unwrap()).await;
+                }
+            }
         });
     }
 
@@ -600,7 +577,7 @@ mod tests {
         let hash = parse_record(r#"{"key": "a", "type": "hash", "items": ["f", 1]}"#);
         assert!(matches!(hash.content, ImportContent::Items(items) if items.len() == 1));
         let more = parse_line(br#"{"key": "a", "type": "zset", "items": ["f", "1.5"], "more": true}"#);
-        assert!(matches!(more, Ok(ImportLine::MoreItems(_, _))));
+        assert!(matches!(more, Ok(ImportLine::MoreItems(..))));
 
         assert_line_refused(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "must be hash");
         assert_line_refused(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "incomplete");
@@ -655,8 +632,13 @@ mod tests {
         };
         let code = |read: Result<ImportParams, Box<Problem>>| read.expect_err("bad input").code;
         let good = read("/v1/import?first_line=7&if_absent=true&timeout=5s", NDJSON);
-        let expected =
-            ImportParams { db: Database::ZERO, first_line: 7, if_absent: true, timeout: Duration::from_secs(5) };
+        let expected = ImportParams {
+            db: Database::ZERO,
+            first_line: 7,
+            if_absent: true,
+            restore_attempt: None,
+            timeout: Duration::from_secs(5),
+        };
         assert_eq!(good, Ok(expected));
         assert!(read("/v1/import", "Application/X-NDJSON; charset=utf-8").is_ok());
         assert_eq!(code(read("/v1/import", "application/json")), "not-ndjson");
@@ -765,7 +747,7 @@ mod tests {
         };
         let more = || {
             let line = br#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
-            let Ok(ImportLine::MoreItems(key, items)) = parse_line(line) else { panic!("it is more") };
+            let Ok(ImportLine::MoreItems(key, items, _)) = parse_line(line) else { panic!("it is more") };
             (key, items)
         };
         let last = |result| OpenImportCollection { key: more().0, expiry: ImportExpiry::Never, result };

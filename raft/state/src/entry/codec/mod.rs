@@ -23,7 +23,10 @@ use steadfast_codec::{
 
 use super::eviction::EvictionLimitsAndReads;
 use super::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
-use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, SentinelMaster, ShardRecord};
+use super::meta::{
+    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal, SentinelMaster,
+    ShardRecord,
+};
 use super::{LogCommand, TimestampedLogCommands};
 
 mod request;
@@ -143,6 +146,22 @@ pub(crate) const SHARD_RECORDS: ValidatedListCodec<ShardRecord> = ValidatedListC
 
 const REPLICAS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::NODES_MAX, "number of replicas");
 
+/// The command within a [`MetaCommand::ByRestore`].
+struct NestedMetaCommand;
+
+impl CustomFieldCodec<Box<MetaCommand>> for NestedMetaCommand {
+    fn put(&self, command: &Box<MetaCommand>, out: &mut impl ByteSink) {
+        command.put(out);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<Box<MetaCommand>, DecodeError> {
+        match input.remaining_bytes().first() {
+            Some(&tag @ 21) => Err(DecodeError::UnknownTag { what: "command of a restore", tag }),
+            Some(_) | None => input.read(),
+        }
+    }
+}
+
 layout!(enum MetaCommand, "meta command" {
     1 => Bootstrap(bootstrap),
     2 => Activate { group, epoch },
@@ -163,7 +182,11 @@ layout!(enum MetaCommand, "meta command" {
     17 => SetSentinelMaster(master),
     18 => ScheduleFlush(time),
     19 => EndFlush(time),
+    20 => RestoreFence(fence),
+    21 => ByRestore { attempt, command: NestedMetaCommand },
 });
+layout!(struct RestoreFence { number, holder });
+layout!(enum RestoreRefusal, "refusal of a fence" { 1 => InProgress, 2 => Superseded });
 layout!(struct RestoreRecord { backup, is_complete });
 layout!(struct SentinelMaster { epoch, node });
 layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });

@@ -12,6 +12,7 @@
 //!   upload       8 | id u64 | slot u16 | step | 1, 6, or a batch without calls: the mode. Since 0.3
 //!   step         1 piece: offset u32 | total u32 | staged max u32 | bytes; 2 commit: has scripts u8; 3 discard
 //!   modified     10 | modifiers | a single command, a transaction or a batch. Since 0.3
+//!   of a restore 20 | attempt u64 | then as modified, without its tag. Since 0.4
 //! ```
 //!
 //! A field that a later release adds to requests goes under a new tag in front of one of these forms, as modifiers do.
@@ -37,6 +38,7 @@ const TRANSACTION: u8 = 6;
 const BATCH: u8 = 7;
 const UPLOAD: u8 = 8;
 const MODIFIED: u8 = 10;
+const OF_RESTORE: u8 = 20;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
@@ -82,7 +84,10 @@ impl Encode for WriteRequest {
         }
         out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
         if let Some(modifiers) = &self.modifiers {
-            (MODIFIED, modifiers).put(out);
+            match modifiers.restore_attempt {
+                None => (MODIFIED, modifiers).put(out),
+                Some(attempt) => (OF_RESTORE, attempt, modifiers).put(out),
+            }
         }
         match &self.mode {
             SingleTxnOrBatchMode::Single => encode_single(self, out),
@@ -109,9 +114,16 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         BATCH => decode_batch(input),
         UPLOAD => decode_upload(input),
         MODIFIED => match input.read()? {
-            (_, tag @ (UPLOAD | MODIFIED)) => Err(DecodeError::UnknownTag { what: "modified command", tag }),
+            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE)) => {
+                Err(DecodeError::UnknownTag { what: "modified command", tag })
+            }
             (modifiers, tag) => Ok(WriteRequest { modifiers: Some(modifiers), ..decode_write_request(tag, input)? }),
         },
+        OF_RESTORE => {
+            let (attempt, mut request) = (input.read()?, decode_write_request(MODIFIED, input)?);
+            request.modifiers.get_or_insert_default().restore_attempt = Some(attempt);
+            Ok(request)
+        }
         tag => Err(DecodeError::UnknownTag { what: "command", tag }),
     }
 }

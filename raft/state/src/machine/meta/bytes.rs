@@ -18,7 +18,7 @@
 //!   option replicas u16 | option last backup u64 | option (restored backup u64 | is complete u8)
 //!   in version 10:
 //!   option (epoch u64 | master of Sentinel u32)
-//!   | option time of the scheduled flush u64
+//!   | option time of the scheduled flush u64 | number of the restore fence u64 | option its holder u64
 //!
 //!   addresses, records, change, request, users, libraries, namespaces: as in entries
 //! ```
@@ -60,6 +60,7 @@ impl ClusterMap {
         if 10 <= content {
             self.sentinel_master.put(out);
             self.scheduled_flush.put(out);
+            self.restore_fence.put(out);
         }
     }
 
@@ -99,6 +100,7 @@ impl ClusterMap {
         if 10 <= content {
             meta.sentinel_master = input.read()?;
             meta.scheduled_flush = input.read()?;
+            meta.restore_fence = input.read()?;
         }
         Ok(meta)
     }

@@ -10,7 +10,7 @@
 //!   Place{shard, nodes} --> the shard has a change in progress - Changed --> new replicas, or the old
 //! ```
 //!
-//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces. All
+//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces and the fence. All
 //! nodes follow it: it lists the replicas that a node must have and the preferred leaders. It is not
 //! authoritative for slot ownership, which each shard records itself, and the map may lag. Nor for voters:
 //! it gives the target, which each shard's leader carries out and reports.
@@ -37,7 +37,7 @@ use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
-    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreRecord, SentinelMaster, ShardRecord,
+    GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, SentinelMaster, ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
 
@@ -67,6 +67,7 @@ pub struct ClusterMap {
     scheduled_flush: Option<LogTime>,
     last_backup_at: Option<LogTime>,
     restore: Option<RestoreRecord>,
+    pub(super) restore_fence: RestoreFence,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,8 +151,9 @@ impl ClusterMap {
     }
 
     /// Returns when database 0 is to be emptied.
+    /// None is due behind the fence of a restore, which would refuse it while requests wait for it.
     pub fn scheduled_flush(&self) -> Option<LogTime> {
-        self.scheduled_flush
+        self.scheduled_flush.filter(|_| !self.restore_fence.is_up())
     }
 
     pub fn sentinel_master(&self) -> Option<SentinelMaster> {
@@ -165,6 +167,15 @@ impl ClusterMap {
 
     pub fn restore(&self) -> Option<RestoreRecord> {
         self.restore
+    }
+
+    pub fn restore_fence(&self) -> RestoreFence {
+        self.restore_fence
+    }
+
+    /// Whether a restore has begun, and has neither ended nor been abandoned. One by release 0.3 has no fence.
+    pub fn has_unfinished_restore(&self) -> bool {
+        self.restore_fence.is_up() || self.restore.is_some_and(|record| !record.is_complete)
     }
 
     /// Returns the map of a new cluster with the same shards and settings, all of them on `node`.
@@ -264,7 +275,8 @@ impl ClusterMap {
             MetaCommand::Decide { at, decision } => *at == self.version && self.is_valid_decision(decision),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
             MetaCommand::Restore(record) => self.restore != Some(*record),
-            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates => false,
+            MetaCommand::RestoreFence(fence) => self.restore_fence.number < fence.number,
+            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates | MetaCommand::ByRestore { .. } => false,
         }
     }
 
@@ -306,9 +318,11 @@ impl ClusterMap {
             MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
             MetaCommand::Decide { decision, .. } => self.apply_decision(decision, now),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at = Some(*taken_at),
+            MetaCommand::Restore(record) if record.is_complete => self.restore = Some(*record),
             // The cluster was empty, and a flush was not meant for the backup's keys.
             MetaCommand::Restore(record) => (self.restore, self.scheduled_flush) = (Some(*record), None),
-            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates => {}
+            MetaCommand::RestoreFence(fence) => self.restore_fence = *fence,
+            MetaCommand::RaiseRevision(_) | MetaCommand::CompareStates | MetaCommand::ByRestore { .. } => {}
         }
     }
 

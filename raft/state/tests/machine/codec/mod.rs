@@ -82,7 +82,10 @@ pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBat
         LogCommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
         LogCommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
         LogCommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
-        LogCommandResult::NoUpload | LogCommandResult::Locked | LogCommandResult::TwoPhase { .. } => {
+        LogCommandResult::NoUpload
+        | LogCommandResult::Restore(_)
+        | LogCommandResult::Locked
+        | LogCommandResult::TwoPhase { .. } => {
             unreachable!("no release before 0.3 has these")
         }
         LogCommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),

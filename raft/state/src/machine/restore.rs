@@ -1,0 +1,53 @@
+//! What a shard refuses while the [fence](RestoreFence) of a restore is up: the writes of clients, of other restores and
+//! of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing meanwhile.
+
+use std::sync::Arc;
+
+use super::ShardStateMachine;
+use crate::entry::call::RedisCall;
+use crate::entry::meta::{MetaCommand, RestoreFence, RestoreRefusal};
+use crate::entry::request::{KeyCommand, WriteRequest};
+
+impl ShardStateMachine {
+    pub fn restore_fence(&self) -> RestoreFence {
+        self.meta.restore_fence()
+    }
+
+    /// Gives a shard of a recovered cluster the fence of its shard 0, which may have been read at another moment.
+    pub fn copy_restore_fence(&mut self, meta: &Self) {
+        Arc::make_mut(&mut self.meta).restore_fence = meta.restore_fence();
+    }
+
+    pub fn check_restore_fence(&self, request: &WriteRequest) -> Result<(), RestoreRefusal> {
+        match self.restore_fence().admit(request.modifiers().restore_attempt) {
+            Err(RestoreRefusal::InProgress) if !request.all_commands().any(changes_data) => Ok(()),
+            admitted => admitted,
+        }
+    }
+
+    /// Returns the command to apply.
+    pub(super) fn admit_meta_command<'a>(&self, command: &'a MetaCommand) -> Result<&'a MetaCommand, RestoreRefusal> {
+        if let MetaCommand::ByRestore { attempt, command } = command {
+            return self.restore_fence().admit(Some(*attempt)).map(|()| &**command);
+        }
+        let is_fenced = matches!(
+            command,
+            MetaCommand::Users(_)
+                | MetaCommand::Libraries(_)
+                | MetaCommand::Namespaces(_)
+                | MetaCommand::SetEvictionPolicy(_)
+                | MetaCommand::ScheduleFlush(_)
+                | MetaCommand::Restore(_)
+        );
+        // A data shard only gets copies of what shard 0 has admitted.
+        if is_fenced && !self.meta.shards().is_empty() {
+            self.restore_fence().admit(None)?;
+        }
+        Ok(command)
+    }
+}
+
+fn changes_data(command: &KeyCommand) -> bool {
+    let is_harmless = |call: &RedisCall| call.is_probe() || call.as_script().is_some_and(|script| script.is_read_only);
+    command.is_write() && !command.as_call().is_some_and(is_harmless)
+}

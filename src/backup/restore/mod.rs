@@ -1,0 +1,195 @@
+//! `steadfast restore`: reads a backup twice. The first pass makes every key's lines and checks them as an import does;
+//! the second sends them. `--check` is the same without the second.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use steadfast_cli::api::backup::{CheckRestoreRequest, RestoreTarget};
+use steadfast_cli::api::problem::code;
+use steadfast_cli::client::ClientError;
+use steadfast_cli::command::stderr::{print_stderr, progress_bar};
+use steadfast_cli::command::{CliError, GlobalCliOptions};
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::CliCommandResult;
+use steadfast_cli::output::backup::BackupOutput;
+use steadfast_codec::types::LogTime;
+use steadfast_raft::backup::BackupFileError;
+use steadfast_raft::service::restore::ClusterSettings;
+use steadfast_raft::sys::clock::{Clock, SystemClock};
+
+use self::input::BackupInput;
+use self::room::Footprint;
+use self::transfer::Transfer;
+use super::file::{BackupReader, CheckedBackup};
+use crate::http::check_import_line;
+use crate::items;
+
+mod input;
+pub(super) mod room;
+pub(super) mod transfer;
+
+pub(crate) const HELP: &str = "\
+Fills an empty cluster, of any number of nodes and shards, from a backup.
+
+Examples:
+  steadfast restore today.backup
+  steadfast restore -                          reads a pipe; like a file, it may be gzipped
+  steadfast restore --check today.backup       runs all checks, with or without a cluster
+  steadfast restore --abandon                  opens a cluster whose restore was interrupted
+
+Before the first write it checks every key, and that the cluster is empty and has room. From then on the
+cluster is not ready, and refuses clients' writes, until the restore has ended or is abandoned. If it is
+interrupted, repeat it: the earlier one can then write nothing more.
+
+Users log in as before; revisions and fencing tokens are above any of the old cluster. Sessions, their
+locks and their ephemeral keys are not restored. A pipe is copied to TMPDIR.";
+
+const PROGRESS_TEMPLATE: &str = "  {bar:20} {human_pos}/{human_len} keys  {per_sec}  {eta} left";
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RestoreFlags {
+    /// A file from `steadfast backup`, or - for standard input
+    #[arg(required_unless_present = "abandon")]
+    file: Option<PathBuf>,
+
+    /// Only check and describe it
+    #[arg(long)]
+    check: bool,
+
+    /// Go on although the quota of a namespace will evict restored keys
+    #[arg(long)]
+    allow_eviction: bool,
+
+    /// Give up an unfinished restore: the cluster serves, with the keys that have arrived
+    #[arg(long, conflicts_with_all = ["file", "check", "allow_eviction"])]
+    abandon: bool,
+}
+
+/// What the first pass has found.
+#[derive(Debug)]
+pub(super) struct SurveyedBackup {
+    pub(super) checked: CheckedBackup,
+    pub(super) request: CheckRestoreRequest,
+    pub(super) footprint: Footprint,
+}
+
+impl RestoreFlags {
+    pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
+        if globals.db.is_some() || globals.fence.is_some() {
+            return Err(CliError::usage("a restore takes neither --db nor a fence", "leave it out"));
+        }
+        let output = match &self.file {
+            Some(file) if self.check => self.check(file, globals).await?,
+            Some(file) => self.restore(file, globals).await?,
+            None => BackupOutput::Abandoned { had_restore: globals.build_client()?.abandon_restore().await?.abandoned },
+        };
+        Ok(CliCommandResult::Backup(output))
+    }
+
+    /// The cluster at hand may be the one that was backed up, or none, so neither is an error.
+    async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
+        let surveyed = BackupInput::open(file).and_then(|input| survey(&mut input.read_once()?, wall_time()));
+        let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
+        let ask = async || Ok::<_, CliError>(globals.build_client()?.check_restore(&surveyed.request).await?);
+        let (fits_cluster, notes) = match ask().await {
+            Ok(target) => {
+                let mut notes = self.check_room(&surveyed, &target)?;
+                notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
+                (target.routing.cluster, notes)
+            }
+            Err(CliError::Client(error)) if error.has_code(code::RESTORE_REFUSED) => return Err(error.into()),
+            Err(error) => (None, vec![format!("no cluster's limits and memory were checked: {error}")]),
+        };
+        Ok(BackupOutput::Checked { backup: surveyed.checked.describe(Some(file)), fits_cluster, notes })
+    }
+
+    async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
+        let client = globals.build_client()?;
+        let input =
+            BackupInput::open(file).and_then(BackupInput::make_repeatable).map_err(|it| unreadable(file, &it))?;
+        let surveyed = input.read_from_start().and_then(|mut bytes| survey(&mut bytes, wall_time()));
+        let surveyed = surveyed.map_err(|error| unreadable(file, &error))?;
+        let target = client.check_restore(&surveyed.request).await.map_err(not_started)?;
+        let notes = self.check_room(&surveyed, &target)?;
+        let client = client.bypassing_balancers(&target.routing).await;
+        let mut transfer = Transfer::start(&client, &surveyed.checked).await?;
+        notes.iter().for_each(|note| print_stderr(&format!("warning: {note}")));
+        let (backup, bar) = (surveyed.checked.describe(Some(file)), progress_bar(PROGRESS_TEMPLATE, globals.quiet));
+        bar.set_length(backup.keys);
+        let sent = transfer.send_keys(input.read_from_start(), |stored| bar.inc(stored)).await;
+        bar.finish_and_clear();
+        let stored = sent?;
+        transfer.finish().await?;
+        Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, notes })
+    }
+
+    fn check_room(&self, surveyed: &SurveyedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {
+        surveyed.footprint.check_room(&surveyed.checked, target, self.allow_eviction)
+    }
+}
+
+/// The first pass. Keys that have expired by `now` need no room.
+pub(super) fn survey(input: &mut impl Read, now: LogTime) -> io::Result<SurveyedBackup> {
+    let (mut reader, mut footprint, mut needs) = (BackupReader::new(true), Footprint::default(), Default::default());
+    let mut text = Vec::new();
+    while let Some(next) = reader.read_keys(input)? {
+        for stored in &next.keys {
+            for line in items::key_lines(stored, next.now) {
+                text.clear();
+                line.push_to(&mut text);
+                check_import_line(&text, &mut needs).map_err(|why| {
+                    let key = stored.key().escape_ascii();
+                    io::Error::new(io::ErrorKind::Unsupported, format!("the key \"{key}\" cannot be stored: {why}"))
+                })?;
+            }
+            if stored.deadline().is_none_or(|deadline| now < deadline) {
+                footprint.add(stored, reader.meta().cluster_map().namespaces());
+            }
+        }
+    }
+    let checked = reader.finish()?;
+    if !ClusterSettings::of(checked.meta.cluster_map()).fits_into_entries() {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "its users, functions or namespaces are too large"));
+    }
+    Ok(SurveyedBackup { request: CheckRestoreRequest { backup: checked.summary.checksum, needs }, checked, footprint })
+}
+
+fn wall_time() -> LogTime {
+    LogTime(SystemClock.wall_ms())
+}
+
+fn unreadable(file: &Path, error: &io::Error) -> CliError {
+    let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(BackupFileError::NotABackup) => {
+            "for an export, or a file of Redis, use `steadfast import`; unpack anything but gzip, as in \
+             `zstd -dc FILE | steadfast restore -`"
+        }
+        Some(BackupFileError::TooNew(_)) => "restore it with that release",
+        None if error.kind() == io::ErrorKind::Unsupported => "keep the file, and report this",
+        // These are the errors of gzip.
+        None if ![io::ErrorKind::InvalidInput, io::ErrorKind::UnexpectedEof].contains(&error.kind()) => {
+            "check the path"
+        }
+        Some(BackupFileError::Damaged { .. } | BackupFileError::Truncated { .. }) | None => {
+            "copy it again, or use an earlier backup"
+        }
+    };
+    let name = if file == Path::new("-") { "standard input".into() } else { file.to_string_lossy() };
+    CliError::usage(format!("{name} cannot be restored: {error}"), advice)
+}
+
+fn not_started(error: ClientError) -> CliError {
+    if !error.has_code(code::NO_SUCH_ROUTE) && !error.has_code(code::OLD_RELEASE) {
+        return error.into();
+    }
+    CliError::Failed {
+        what: "the cluster has not been upgraded to this release, so it cannot keep clients out of a restore"
+            .to_owned(),
+        state: "unchanged: nothing was applied".to_owned(),
+        advice:
+            "upgrade all nodes, and run `steadfast cluster finish-upgrade` if the upgrade is held; or restore with \
+                 the cluster's own release"
+                .to_owned(),
+        exit: Exit::Refused,
+    }
+}
