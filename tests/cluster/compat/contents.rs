@@ -36,11 +36,16 @@ pub(super) fn read_contents(session: &mut CompatClient, logins: &AuthHeadersByLo
     contents
 }
 
-/// Leaves out what a restore does not keep: revisions, sessions and their keys.
+/// Leaves out what a restore does not keep: revisions, the claims of memcached items, sessions and their keys.
 pub(super) fn without_cluster_state(mut contents: ClusterContents) -> ClusterContents {
     contents.retain(|name, _| !name.starts_with("session ") && !name.starts_with(&to_hex(EPHEMERAL_PREFIX.as_bytes())));
     let is_key = |name: &str| name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'@');
-    contents.iter_mut().filter(|(name, _)| is_key(name)).for_each(|(_, seen)| seen[1] = Value::Null);
+    for (_, seen) in contents.iter_mut().filter(|(name, _)| is_key(name)) {
+        seen[1] = Value::Null;
+        if let Value::String(flags_and_marks) = &mut seen[2] {
+            flags_and_marks.pop();
+        }
+    }
     contents
 }
 
