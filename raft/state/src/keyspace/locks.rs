@@ -29,14 +29,14 @@ impl Keyspace {
         self.prepared = None;
     }
 
-    /// Runs the writes of the prepared part at its time and with its revisions. They have passed the limits of
+    /// Runs the writes of the prepared part at its time, with its revisions and by its release's rules. They have passed the limits of
     /// namespaces, and must not fail now. Returns the revision that they end with.
     pub(crate) fn replay_prepared_part(&mut self, write: impl FnOnce(&mut Self)) -> Revision {
         let part = self.prepared.as_ref().expect("a part is prepared");
-        let (now, applied) = (self.now, self.applied);
+        let (now, applied, release) = (self.now, self.applied, std::mem::replace(&mut self.release, part.release));
         (self.now, self.applied, self.is_replaying) = (part.time, part.revision_before, true);
         write(self);
-        (self.now, self.is_replaying) = (now, false);
+        (self.now, self.release, self.is_replaying) = (now, release, false);
         std::mem::replace(&mut self.applied, applied)
     }
 }

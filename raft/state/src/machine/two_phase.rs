@@ -115,10 +115,11 @@ impl ShardStateMachine {
         let prepared = self.prepared_part().map(|part| part.id);
         match step {
             TwoPhaseStep::Prepare { part, writes } => {
+                let is_as_found = self.revision() == part.revision_before && self.keyspace.release() <= part.release;
                 let is_valid = prepared.is_none()
                     && !self.restore_fence().is_up()
                     && self.two_phase.last_id < part.id
-                    && self.revision() == part.revision_before;
+                    && is_as_found;
                 if is_valid {
                     self.two_phase.last_id = part.id;
                     self.two_phase.append(writes);

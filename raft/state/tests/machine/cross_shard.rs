@@ -432,6 +432,16 @@ fn a_part_is_refused_after_another_write_and_a_second_time() {
 }
 
 #[test]
+fn a_part_is_refused_by_a_shard_that_follows_a_later_release() {
+    let mut cluster = Cluster { release: ReleaseVersion::V0_3, ..Cluster::new() };
+    let (_, mut parts) = cluster.run(&[commands("INCR a")]);
+    let (shard, part) = parts.remove(0);
+    let state = cluster.shards.get_mut(&shard).expect("it is one of them");
+    apply(state, cluster.now, LogCommand::Write(commands("GET e")));
+    assert!(!cluster.prepare(shard, part));
+}
+
+#[test]
 fn a_request_that_needs_a_missing_shard_is_undone_alone() {
     let mut cluster = Cluster::new();
     let missing = cluster.shards.remove(&SHARDS[1]).expect("it is one of them");
