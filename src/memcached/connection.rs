@@ -22,7 +22,7 @@ use super::{binary, meta, stats, text};
 use crate::access::audit::AuditActor;
 use crate::access::{ClientLogin, LoginError, has_no_token_or_users};
 use crate::resp::{
-    BufferedRedisConnection as Wire, CommandPipeline, LOGIN_TIMEOUT, LargeRead,
+    BEHIND_UNKNOWN_WRITE, BufferedRedisConnection as Wire, CommandPipeline, LOGIN_TIMEOUT, LargeRead,
     RedisClientDisconnected as Disconnected, RedisClientInfo, RedisPortState, ReplyBuffer, RequestParser,
     RespShardBatchExecutor, flush_keys, next_reply_page, open_large_read, open_wire, recycle_list, with_login_deadline,
     yield_if_batch_is_full,
@@ -348,7 +348,12 @@ impl MemcachedSession {
                 self.port.authenticator.audit.record_denial(&stranger, "auth", "none");
                 Response::Error(MemcachedError::Unauthenticated)
             }
-            (Command::Flush, _) => self.flush(request.expiry).await.map_or_else(Response::from, |()| Response::Done),
+            (Command::Flush, _) if self.pipeline.is_in_doubt() => BEHIND_UNKNOWN_WRITE.into(),
+            (Command::Flush, _) => {
+                let flushed = self.flush(request.expiry).await;
+                self.pipeline.note_failure(flushed.as_ref().err(), &self.port);
+                flushed.map_or_else(Response::from, |()| Response::Done)
+            }
             (Command::Stats, _) => {
                 let permission = if request.key == "reset" { RESET_STATS } else { READ_STATS };
                 let allowed = self.login.node.authorize(|rights| rights.check_access(&permission, []));

@@ -132,7 +132,7 @@ impl RedisSession {
         } else {
             Box::pin(pop::execute_blocking(call, wait, self, wire)).await?
         };
-        pipeline.note_reply(&reply, &self.port);
+        pipeline.note_failure(reply.failure(), &self.port);
         wire.has_written |= call.is_write() && may_be_applied(&reply);
         NullArrays::All.mark(&mut reply);
         self.write_reply(&reply, wire);
@@ -239,7 +239,7 @@ impl RedisSession {
         }
         if !is_publish(&first) || !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
             let reply = self.execute_connection_command(&first, wire).await?;
-            pipeline.note_reply(&reply, &self.port);
+            pipeline.note_failure(reply.failure(), &self.port);
             return Ok(());
         }
         wire.send_if_large(0).await?;

@@ -47,7 +47,7 @@ pub(crate) use self::cluster::HttpToRedisClusterPortOffset;
 pub(crate) use self::commands::{flush_keys, normalize_acl_command_rule};
 pub(crate) use self::connection::{open_wire, with_login_deadline, yield_if_batch_is_full};
 pub(crate) use self::metrics::{RedisPorts, RedisTotals};
-pub(crate) use self::pipeline::{CommandPipeline, LargeRead};
+pub(crate) use self::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline, LargeRead};
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};
 pub(crate) use self::recycle::recycle_list;
 pub(crate) use self::reply::ReplyBuffer;

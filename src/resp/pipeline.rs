@@ -45,7 +45,7 @@ use crate::listener::{MemoryReservation, SMALL_BYTES};
 /// The part of its timeout that a pipeline spends on finding out which shards can still serve.
 const PROBE_TIMEOUT_DIVISOR: u32 = 8;
 
-pub(super) const BEHIND_UNKNOWN_WRITE: Failure = Failure::from_static(
+pub(crate) const BEHIND_UNKNOWN_WRITE: Failure = Failure::from_static(
     FailureKind::TryAgain,
     "an earlier write of this pipeline has an unknown outcome, and this command could overtake it; it was not run",
 );
@@ -129,12 +129,13 @@ impl CommandPipeline {
         *self = Self { waiting, results, replies: replies.into(), lent_calls, is_in_doubt, ..Self::default() };
     }
 
-    /// Notes the reply to a command that ran outside the rounds.
-    pub(super) fn note_reply(&mut self, reply: &RedisReply, port: &RedisPortState) {
-        self.is_in_doubt |= port.order == PipelineOrder::Connection && reply.failed_with(FailureKind::OutcomeUnknown);
+    /// Notes how a command has failed that ran outside the rounds, if it has.
+    pub(crate) fn note_failure(&mut self, failure: Option<&Failure>, port: &RedisPortState) {
+        let is_unknown = failure.is_some_and(|failure| failure.kind() == FailureKind::OutcomeUnknown);
+        self.is_in_doubt |= is_unknown && port.order == PipelineOrder::Connection;
     }
 
-    pub(super) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt
     }
 
@@ -286,7 +287,8 @@ impl CommandPipeline {
         let (place, can_cross) = (port.node.call_placement_fn(), port.node.can_cross_shards());
         let planner = RoundPlanner {
             place: |command: &PipelinedCall| place(&command.call, command.slot),
-            order: port.order,
+            // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
+            order: if can_cross { port.order } else { PipelineOrder::Shard },
             scripts_cross: can_cross,
             may_gather: can_cross && self.may_gather,
         };

@@ -230,23 +230,18 @@ fn run_transactions(session: &mut CompatClient, asked: &NodeProcess) {
     assert!(failed.contains("WRONGTYPE"), "{failed}");
 }
 
-/// Keeps runs of keys in one slot: while a node runs 0.2, a pipeline takes a commit for each change of shard.
-fn tagged(number: usize) -> String {
-    format!("{{{}}}{number}", number / 250)
-}
-
 fn remove_by_expiry(session: &mut CompatClient, _: &NodeProcess) {
     let before = session.redis("DBSIZE");
-    session.redis_pipeline((0..2_000).map(|n| format!("SET brief{} v PX {}", tagged(n), 1 + n % 200)));
+    session.redis_pipeline((0..2_000).map(|n| format!("SET brief{n} v PX {}", 1 + n % 200)));
     session.redis("HSET brief a 1 b 2");
     session.redis("HPEXPIRE brief 50 FIELDS 2 a b");
     eventually("the keys expire", || (session.redis("DBSIZE") == before).then_some(()));
 }
 
 fn remove_by_prefix(session: &mut CompatClient, _: &NodeProcess) {
-    session.redis_pipeline((0..1_500).map(|n| format!("SET gone/{} v", tagged(n))));
+    session.redis_pipeline((0..1_500).map(|n| format!("SET gone/{n} v")));
     session.run_cli("del --prefix gone/");
-    assert_eq!(session.redis(&format!("EXISTS gone/{} gone/{} list", tagged(0), tagged(999))), 1);
+    assert_eq!(session.redis("EXISTS gone/0 gone/999 list"), 1);
 }
 
 /// Returns the state of a node's files. The releases remove the disk reserve before they look at anything else; it
