@@ -9,7 +9,7 @@ use std::time::Duration;
 use procfs::process::{MountInfo, Process};
 use procfs::{Current, Meminfo};
 use rustix::process::{Resource, getrlimit};
-use steadfast_cli::api::diagnostics::{
+use steadfast_client::api::diagnostics::{
     Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, MountFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
 use steadfast_raft::service::Node;

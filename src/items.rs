@@ -1,7 +1,7 @@
 //! The NDJSON encoding of keys and collections in exports.
 
-use steadfast_cli::api::bulk::Line;
-use steadfast_cli::api::command::Word;
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::command::Word;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, TtlMs, Value, ValueMetadata};
 use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};

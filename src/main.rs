@@ -151,6 +151,13 @@ fn print_completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
     tool::write_stdout(&script).context("the completions cannot be printed")
 }
 
+fn start_node(flags: config::ServerFlags) -> anyhow::Result<()> {
+    if let Some(parent) = flags.parent {
+        steadfast_cli::launch::die_with_parent(parent)?;
+    }
+    server::run(flags)
+}
+
 fn main() -> ExitCode {
     let typed: Vec<OsString> = std::env::args_os().collect();
     if let Some((tool, words)) = tools::find_requested_tool(&typed) {
@@ -188,7 +195,7 @@ fn main() -> ExitCode {
         TopLevelCommand::Client(command) => return command.run(&args.client),
         TopLevelCommand::Start(mut flags) => {
             flags.layer.token_file = args.client.token_file;
-            server::run(*flags)
+            start_node(*flags)
         }
         TopLevelCommand::Dev(flags) => dev::run(&flags, &args.client),
         TopLevelCommand::Certs(flags) => certs::run(&flags),

@@ -9,8 +9,7 @@ use anyhow::{Context, bail};
 use futures_util::future::{join_all, select_all};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
-use steadfast_cli::api::activity::ClientProtocol;
-use steadfast_cli::launch::die_with_parent;
+use steadfast_client::api::activity::ClientProtocol;
 use steadfast_raft::mutant::{self, Mutant};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::node::{NodeConfig, NodeIo};
@@ -50,9 +49,6 @@ const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs a node until a stop signal or failure.
 pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
-    if let Some(parent) = flags.parent {
-        die_with_parent(parent)?;
-    }
     activate_mutant()?;
     let dev_console_port = flags.dev_link;
     let container_bytes = memory::cgroup_limit_bytes();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use steadfast_cli::api::activity::{ClientProtocol, SlowRequest};
+use steadfast_client::api::activity::{ClientProtocol, SlowRequest};
 use steadfast_raft::node::api::WriteTimings;
 
 /// A request is slow from this duration on, unless a Redis port is told otherwise.

@@ -1,23 +1,18 @@
-//! The public wire types, the Rust client and every CLI command of steadfast.
+//! The commands of steadfast that talk to a cluster, on [`steadfast_client`].
 //!
 //! ```text
 //!   command   arguments -> an Output
 //!   output    an Output -> stdout, as a table, as JSON or raw
-//!   client    typed calls over HTTP; never retries a write that may have been applied
-//!   api       wire types: JSON bodies, problems, keys in URLs
 //! ```
 //!
-//! Each layer uses only those below it. The server uses `api` too, so that the two ends cannot
-//! disagree. Beside them, for the tools: `launch` runs servers on this machine, `html` draws
-//! reports, and `memcached_text` parses memcached's replies.
+//! Beside them, for the tools: `launch` runs servers on this machine, `html` draws reports, and `memcached_text` parses
+//! memcached's replies.
 
-#[warn(missing_docs)]
-pub mod api;
-#[warn(missing_docs)]
-pub mod client;
+// Programs written for releases 0.1 to 0.3 find the client here.
+pub use steadfast_client::{self as client, api, exit};
+
 #[cfg(feature = "commands")]
 pub mod command;
-pub mod exit;
 #[cfg(feature = "commands")]
 pub mod html;
 #[cfg(feature = "commands")]

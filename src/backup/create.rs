@@ -4,8 +4,6 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-use steadfast_cli::api::backup::StoredBackup;
-use steadfast_cli::client::Client;
 use steadfast_cli::command::stderr::{print_stderr, progress_bar};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
@@ -13,6 +11,8 @@ use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::{BackupDescription, BackupOutput};
 use steadfast_cli::output::offline_export::OfflineExportSummary;
 use steadfast_cli::output::style::TerminalStyle;
+use steadfast_client::Client;
+use steadfast_client::api::backup::StoredBackup;
 use steadfast_codec::types::{LogTime, ReleaseVersion, ShardId};
 use steadfast_raft::backup::{BackedUpShard, BackupBlock, BackupEncoder, BackupHeader, compress};
 use steadfast_raft::sys::clock::{Clock, SystemClock};

@@ -2,12 +2,12 @@
 
 use std::io::{self, BufWriter, Write};
 
-use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest};
-use steadfast_cli::api::key::to_key64;
 use steadfast_cli::command::CliError;
 use steadfast_cli::command::export::ExportCliArgs;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::offline_export::OfflineExportSummary;
+use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest};
+use steadfast_client::api::key::to_key64;
 use steadfast_codec::types::Database;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 

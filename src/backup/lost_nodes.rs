@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use steadfast_cli::client::{Client, ClientError};
+use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::{ClusterId, NodeId};
 use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use steadfast_state::machine::meta::ClusterMap;

@@ -8,8 +8,8 @@ pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
 const OTHER_VARIABLES: [&str; 5] = [
     crate::telemetry::ENV,
     "STEADFAST_ENDPOINTS",
-    steadfast_cli::client::tls::CA_ENV,
-    steadfast_cli::client::tls::CERT_ENV,
+    steadfast_client::tls::CA_ENV,
+    steadfast_client::tls::CERT_ENV,
     steadfast_raft::mutant::MUTANT_ENV_VAR,
 ];
 /// Maximum edit distance for a suggestion.

@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn client_and_server_agree_on_limits_and_slots() {
-        use steadfast_cli::api;
+        use steadfast_client::api;
         use steadfast_codec::types::{Key, Slot};
         assert_eq!(limits::LARGE_VALUE_BYTES_MAX, api::VALUE_BYTES_MAX);
         assert_eq!(limits::KEY_BYTES_MAX, api::KEY_BYTES_MAX);

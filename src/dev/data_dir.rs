@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use steadfast_cli::client::curl::quoted;
 use steadfast_cli::launch::ScratchDir;
+use steadfast_client::curl::quoted;
 
 use super::flags::DevFlags;
 use super::node::DevTokenAndCertPaths;

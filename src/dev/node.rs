@@ -7,8 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use steadfast_cli::api::dev::DevNodeState;
 use steadfast_cli::launch::{RedisPlainAndClusterAddrs, ServerProcess, is_port_free, node_start_args};
+use steadfast_client::api::dev::DevNodeState;
 
 use super::link::{DevReply, DevRequest, DevSocket};
 use crate::certs::DevClusterCertificates;

@@ -4,15 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use steadfast_cli::api::cluster::{InitRequest, REPLICAS_DEFAULT};
-use steadfast_cli::client::curl::quoted;
-use steadfast_cli::client::tls::{CA_ENV, Tls};
-use steadfast_cli::client::token::{TOKEN_FILE_ENV, Token};
-use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
 use steadfast_cli::output::{ClusterReport, ClusterWaitGoal};
+use steadfast_client::api::cluster::{InitRequest, REPLICAS_DEFAULT};
+use steadfast_client::curl::quoted;
+use steadfast_client::tls::{CA_ENV, Tls};
+use steadfast_client::token::{TOKEN_FILE_ENV, Token};
+use steadfast_client::{Client, ENDPOINTS_DEFAULT};
 use tokio::time::Instant;
 
 use super::data_dir::{DevDirectory, DevTopology};

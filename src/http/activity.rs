@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode, Uri};
-use steadfast_cli::api::activity::{ActivitySample, ClientProtocol, SlowRequest};
+use steadfast_client::api::activity::{ActivitySample, ClientProtocol, SlowRequest};
 use steadfast_codec::types::ShardId;
 use steadfast_raft::cluster::status::cache::NodeCacheStats;
 use steadfast_raft::latency::LatencyHistogram;

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
@@ -181,7 +181,7 @@ mod tests {
                 let mut seen = [false; 5];
                 for (caller, seen) in CALLERS.into_iter().zip(&mut seen) {
                     let response = connection.send_request(caller, &line, body).await;
-                    let failed = response.headers().get(steadfast_cli::api::header::BATCH_FAILED);
+                    let failed = response.headers().get(steadfast_client::api::header::BATCH_FAILED);
                     let refusal = if caller.is_some() { 403 } else { 401 };
                     *seen = response.status() != refusal && failed.is_none_or(|count| count == "0");
                 }

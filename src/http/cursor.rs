@@ -9,8 +9,8 @@
 //! is gone, the keys with the same start are repeated, and none is skipped.
 
 use bytes::{Bytes, BytesMut};
-use steadfast_cli::api::key::{from_key64, to_key64};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::key::{from_key64, to_key64};
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{ClusterId, Database};
 use steadfast_codec::{ByteSink, ByteSource, Encode, limits};
 use steadfast_raft::node::api::{KeyScanRangeAndLimits, ReadConsistency, RequestError};

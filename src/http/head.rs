@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, Uri};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 
 use super::problem::ErrorCode;
 

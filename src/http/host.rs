@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONNECTION, HOST, ORIGIN, REFERER, USER_AGENT, VIA};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 
 use super::problem::ErrorCode;
 

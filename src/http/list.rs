@@ -14,11 +14,11 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
-use steadfast_cli::api::header;
-use steadfast_cli::api::list::{ListAnswer, ListItem, ListedShard};
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::text_or_base64;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::header;
+use steadfast_client::api::list::{ListAnswer, ListItem, ListedShard};
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::text_or_base64;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, Key};
 use steadfast_raft::node::api::{
@@ -202,8 +202,8 @@ fn string_value(listed: &ListedKey) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::key::{from_key64, to_key64};
-    use steadfast_cli::api::problem::{Outcome, Retry};
+    use steadfast_client::api::key::{from_key64, to_key64};
+    use steadfast_client::api::problem::{Outcome, Retry};
     use steadfast_codec::types::{Revision, ShardId, SlotMapEpoch, TtlMs, Value};
     use steadfast_raft::node::api::UnknownOutcomeCause;
 

@@ -23,7 +23,7 @@
 //! Parsing (request to operation or [`Problem`]) and rendering (result to response) are pure and
 //! tested without a node. A handler is the few lines in between.
 //!
-//! [`Problem`]: steadfast_cli::api::problem::Problem
+//! [`Problem`]: steadfast_client::api::problem::Problem
 
 use std::sync::Arc;
 

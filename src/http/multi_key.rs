@@ -12,11 +12,11 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
-use steadfast_cli::api::header;
-use steadfast_cli::api::many::{BatchRequest, Item, ItemOutcome, ItemProblem, ManyAnswer, MgetRequest};
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{GetResult, OpResult};
-use steadfast_cli::api::problem::{Outcome, Problem};
+use steadfast_client::api::header;
+use steadfast_client::api::many::{BatchRequest, Item, ItemOutcome, ItemProblem, ManyAnswer, MgetRequest};
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::{GetResult, OpResult};
+use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::node::api::{

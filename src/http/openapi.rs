@@ -12,12 +12,12 @@ use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
-use steadfast_cli::api::bulk::NDJSON;
-use steadfast_cli::api::header;
-use steadfast_cli::api::list::PAGE_MAX;
-use steadfast_cli::api::membership::REASON_BYTES_MAX;
-use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
-use steadfast_cli::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
+use steadfast_client::api::bulk::NDJSON;
+use steadfast_client::api::header;
+use steadfast_client::api::list::PAGE_MAX;
+use steadfast_client::api::membership::REASON_BYTES_MAX;
+use steadfast_client::api::problem::{CONTENT_TYPE, Problem};
+use steadfast_client::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
 use steadfast_codec::limits;
 use steadfast_codec::types::Database;
 

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::inspect::InspectionTopic;
 

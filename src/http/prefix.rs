@@ -5,8 +5,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use bytes::Bytes;
-use steadfast_cli::api::duration;
-use steadfast_cli::api::key::{from_key64, percent_decode};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::duration;
+use steadfast_client::api::key::{from_key64, percent_decode};
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::Database;
 use steadfast_state::commands::args::parse_db;

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 
 /// A handler's result. The router renders the problem.
 pub(super) type HttpHandlerResult = Result<Response, Box<Problem>>;

@@ -17,7 +17,7 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
-use steadfast_cli::api::header;
+use steadfast_client::api::header;
 use steadfast_raft::node::api::WriteTimings;
 use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;

@@ -2,35 +2,35 @@
 
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
-use steadfast_cli::api::activity::{ActivityView, ClientsView, SlowlogView};
-use steadfast_cli::api::backup::{
+use steadfast_cli::output::problems::ClusterStatus;
+use steadfast_client::api::activity::{ActivityView, ClientsView, SlowlogView};
+use steadfast_client::api::backup::{
     AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreTarget,
     StartRestoreRequest, StartedRestore, StoredBackup,
 };
-use steadfast_cli::api::bulk::ImportAnswer;
-use steadfast_cli::api::cache::{CacheView, TopKeys};
-use steadfast_cli::api::channel::{ChannelEvent, PublishAnswer};
-use steadfast_cli::api::cluster::{
+use steadfast_client::api::bulk::ImportAnswer;
+use steadfast_client::api::cache::{CacheView, TopKeys};
+use steadfast_client::api::channel::{ChannelEvent, PublishAnswer};
+use steadfast_client::api::cluster::{
     ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView, SnapshotAnswer, TransferAnswer,
     TransferRequest, Version,
 };
-use steadfast_cli::api::command::{CommandAnswer, CommandRequest};
-use steadfast_cli::api::dev::DevNodesView;
-use steadfast_cli::api::diagnostics::Diagnostics;
-use steadfast_cli::api::incr::{IncrAnswer, IncrRequest};
-use steadfast_cli::api::library::{LibraryAnswer, LibraryRequest};
-use steadfast_cli::api::limits::Limits;
-use steadfast_cli::api::list::ListAnswer;
-use steadfast_cli::api::many::{BatchRequest, ManyAnswer, MgetRequest};
-use steadfast_cli::api::membership::{FinishedUpgrade, JoinRequest, Operation, Operations, Plan, ReplicasRequest};
-use steadfast_cli::api::namespace::{NamespaceRequest, NamespacesView};
-use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
-use steadfast_cli::api::routing::Routing;
-use steadfast_cli::api::session::{LockGrant, LockView, ObserveEvent, SequentialKey, SessionView, SessionsView};
-use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
-use steadfast_cli::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
-use steadfast_cli::api::watch::{CHANGES_PATH, ChangesAnswer, WATCH_PATH, WatchEvent};
-use steadfast_cli::output::problems::ClusterStatus;
+use steadfast_client::api::command::{CommandAnswer, CommandRequest};
+use steadfast_client::api::dev::DevNodesView;
+use steadfast_client::api::diagnostics::Diagnostics;
+use steadfast_client::api::incr::{IncrAnswer, IncrRequest};
+use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
+use steadfast_client::api::limits::Limits;
+use steadfast_client::api::list::ListAnswer;
+use steadfast_client::api::many::{BatchRequest, ManyAnswer, MgetRequest};
+use steadfast_client::api::membership::{FinishedUpgrade, JoinRequest, Operation, Operations, Plan, ReplicasRequest};
+use steadfast_client::api::namespace::{NamespaceRequest, NamespacesView};
+use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
+use steadfast_client::api::routing::Routing;
+use steadfast_client::api::session::{LockGrant, LockView, ObserveEvent, SequentialKey, SessionView, SessionsView};
+use steadfast_client::api::txn::{TxnAnswer, TxnRequest};
+use steadfast_client::api::users::{Identity, NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+use steadfast_client::api::watch::{CHANGES_PATH, ChangesAnswer, WATCH_PATH, WatchEvent};
 use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_state::permissions::RequiredAccess;
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use steadfast_cli::api::duration;
-use steadfast_cli::api::key::percent_decode;
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::session::{
+use steadfast_client::api::duration;
+use steadfast_client::api::key::percent_decode;
+use steadfast_client::api::problem::Problem;
+use steadfast_client::api::session::{
     ClaimView, LockGrant, LockView, SESSIONS_PATH, SHARED_PERMITS, SessionView, SessionsView,
 };
 use steadfast_codec::limits;

@@ -7,7 +7,7 @@ use bytes::{BufMut, BytesMut};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_cli::api::activity::ClientProtocol;
+use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::limits::RequestLimits;
 use steadfast_codec::types::{Database, ReleaseVersion, TtlMs};
 use steadfast_raft::node::api::ReadConsistency;

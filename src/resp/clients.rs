@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_cli::api::activity::{ClientProtocol, ClientView};
+use steadfast_client::api::activity::{ClientProtocol, ClientView};
 use steadfast_codec::types::Database;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, subcommand_arity_error};
 use steadfast_state::entry::call::RedisReply;

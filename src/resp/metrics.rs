@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use steadfast_cli::api::activity::{ClientProtocol, ClientView, SlowRequest};
+use steadfast_client::api::activity::{ClientProtocol, ClientView, SlowRequest};
 use steadfast_raft::latency::LatencyHistogram;
 
 use super::counters::CommandCounters;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use steadfast_cli::api::activity::ClientProtocol;
+use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
 use steadfast_raft::service::Node;

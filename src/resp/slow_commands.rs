@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_cli::api::activity::{ClientProtocol, SlowRequest};
+use steadfast_client::api::activity::{ClientProtocol, SlowRequest};
 use steadfast_state::commands::args::parse_integer;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;

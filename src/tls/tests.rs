@@ -104,8 +104,8 @@ async fn client_certificates_are_enforced_when_required() {
     let ca = own.path().join("ca.pem");
     let cert = own.path().join("client-app.pem");
     for (cert, is_served) in [(Some(cert.as_path()), true), (None, false)] {
-        let files = steadfast_cli::client::tls::Tls::read(Some(&ca), cert).expect("good files");
-        let client = steadfast_cli::client::Client::encrypted(std::slice::from_ref(&endpoint), None, files);
+        let files = steadfast_client::tls::Tls::read(Some(&ca), cert).expect("good files");
+        let client = steadfast_client::Client::encrypted(std::slice::from_ref(&endpoint), None, files);
         let client = client.expect("an endpoint");
         let accept = async {
             let (stream, _) = listener.accept().await.expect("a client");

@@ -12,16 +12,16 @@ use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL, STEADY};
 
 #[expect(dead_code, reason = "its main is for whoever runs it by itself")]
-#[path = "../../cli/examples/compare_and_swap.rs"]
+#[path = "../../cli/client/examples/compare_and_swap.rs"]
 mod compare_and_swap;
 #[expect(dead_code, reason = "its main is for whoever runs it by itself")]
-#[path = "../../cli/examples/counter.rs"]
+#[path = "../../cli/client/examples/counter.rs"]
 mod counter;
 #[expect(dead_code, reason = "its main is for whoever runs it by itself")]
-#[path = "../../cli/examples/every_call.rs"]
+#[path = "../../cli/client/examples/every_call.rs"]
 mod every_call;
 #[expect(dead_code, reason = "its main is for whoever runs it by itself")]
-#[path = "../../cli/examples/read_your_writes.rs"]
+#[path = "../../cli/client/examples/read_your_writes.rs"]
 mod read_your_writes;
 
 /// Shards of these clusters.

@@ -45,9 +45,9 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli codec jepsen lua raft state"),
+    ("steadfast", "bench cli client codec jepsen lua raft state"),
     ("steadfast-bench", "cli"),
-    ("steadfast-cli", "rdb"),
+    ("steadfast-cli", "client rdb"),
     ("steadfast-jepsen", "cli"),
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec lua state"),
@@ -154,7 +154,7 @@ fn check_seeded_randomness(source: &RepoFile) -> Vec<String> {
 
 /// The wall clock is read in one place of the server, and in one of the Rust client, which links no server code.
 fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
-    if ["raft/src/sys/clock.rs", "cli/src/client/near/clock.rs"].contains(&source.path.as_str()) {
+    if ["raft/src/sys/clock.rs", "cli/client/src/near/clock.rs"].contains(&source.path.as_str()) {
         return Vec::new();
     }
     let reads = source.code_lines().filter(|(_, line)| has_word(line, "SystemTime"));

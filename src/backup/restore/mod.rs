@@ -4,14 +4,14 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use steadfast_cli::api::backup::{CheckRestoreRequest, RestoreTarget};
-use steadfast_cli::api::problem::code;
-use steadfast_cli::client::ClientError;
 use steadfast_cli::command::stderr::{print_stderr, progress_bar};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
+use steadfast_client::ClientError;
+use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
+use steadfast_client::api::problem::code;
 use steadfast_codec::types::LogTime;
 use steadfast_raft::backup::BackupFileError;
 use steadfast_raft::service::restore::ClusterSettings;

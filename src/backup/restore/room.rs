@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_cli::api::backup::RestoreTarget;
-use steadfast_cli::api::routing::Shard;
 use steadfast_cli::command::CliError;
 use steadfast_cli::output::units::format_size;
+use steadfast_client::api::backup::RestoreTarget;
+use steadfast_client::api::routing::Shard;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{NodeId, Slot};
 use steadfast_state::entry::eviction::EvictionPolicy;

@@ -19,10 +19,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
-use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
-use steadfast_cli::api::header;
-use steadfast_cli::api::key::to_key64;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
+use steadfast_client::api::header;
+use steadfast_client::api::key::to_key64;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{

@@ -9,7 +9,7 @@
 //! the start; an import keeps the last copy.
 
 use bytes::Bytes;
-use steadfast_cli::api::bulk::Line;
+use steadfast_client::api::bulk::Line;
 use steadfast_codec::types::{Database, Key, Revision, Slot};
 use steadfast_raft::node::api::{
     CollectionItemPage, ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType,

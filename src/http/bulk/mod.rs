@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::HeaderName;
-use steadfast_cli::api::header;
+use steadfast_client::api::header;
 
 pub(super) use self::export::stream_export;
 pub(crate) use self::import::check_line;

@@ -1,7 +1,7 @@
 //! What one node has been doing, and for whom.
 
 use axum::http::{StatusCode, Uri};
-use steadfast_cli::api::activity::{
+use steadfast_client::api::activity::{
     ActivityView, ClientProtocol, ClientView, ClientsView, Election, ProbeView, SlowlogView,
 };
 use steadfast_raft::service::Node;

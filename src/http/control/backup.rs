@@ -6,12 +6,12 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use steadfast_cli::api::backup::{
+use steadfast_client::api::backup::{
     AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreNeeds, RestoreTarget,
     StartRestoreRequest, StartedRestore, StoredBackup,
 };
-use steadfast_cli::api::key::from_key64;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::key::from_key64;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, limits};
 use steadfast_raft::node::NodeTuning;

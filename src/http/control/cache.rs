@@ -3,11 +3,11 @@
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use steadfast_cli::api::cache::{CacheView, TopKey, TopKeys};
-use steadfast_cli::api::cluster::Eviction;
-use steadfast_cli::api::namespace::NamespaceStats;
-use steadfast_cli::api::ops::text_or_base64;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::cache::{CacheView, TopKey, TopKeys};
+use steadfast_client::api::cluster::Eviction;
+use steadfast_client::api::namespace::NamespaceStats;
+use steadfast_client::api::ops::text_or_base64;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::cluster::status::cache::TopKeysMetric;
 use steadfast_raft::replica::namespaces::NamespaceCacheStats;
@@ -102,7 +102,7 @@ fn policy_response(policy: EvictionPolicy) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::cluster::POLICIES;
+    use steadfast_client::api::cluster::POLICIES;
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_cli::api::cluster::InitRequest as Wire;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::cluster::InitRequest as Wire;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::BootstrapRequest;
 use steadfast_raft::sys::net::PeerAddress;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_cli::api::library::{LibraryAnswer, LibraryRequest};
+use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_codec::limits;
 use steadfast_state::entry::library::FunctionLibraries;
 use steadfast_state::failure::Failure;

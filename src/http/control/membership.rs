@@ -14,12 +14,12 @@ use axum::extract::Request;
 use axum::http::header::LOCATION;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
-use steadfast_cli::api::membership::{
+use steadfast_client::api::membership::{
     Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, REASON_BYTES_MAX,
     State, Unsafe,
 };
-use steadfast_cli::api::membership::{FinishedUpgrade, ReplicasRequest};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::membership::{FinishedUpgrade, ReplicasRequest};
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
 use steadfast_raft::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
@@ -398,8 +398,8 @@ fn hint_for_blocked_plan(plan: &plan::PlacementPlan, asked: &MembershipChangeReq
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::membership::{Kind, State};
-    use steadfast_cli::api::problem::{Outcome, Retry};
+    use steadfast_client::api::membership::{Kind, State};
+    use steadfast_client::api::problem::{Outcome, Retry};
     use steadfast_codec::types::{LogTime, ShardId};
     use steadfast_raft::cluster::membership::changes::RedundantMembershipChange;
     use steadfast_raft::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};

@@ -8,9 +8,9 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
-use steadfast_cli::api::cluster::{ClusterView, Version};
-use steadfast_cli::api::limits::Limits;
-use steadfast_cli::api::{many, txn};
+use steadfast_client::api::cluster::{ClusterView, Version};
+use steadfast_client::api::limits::Limits;
+use steadfast_client::api::{many, txn};
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
 

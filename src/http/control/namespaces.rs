@@ -3,8 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use steadfast_cli::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::eviction::UnknownPolicyError;

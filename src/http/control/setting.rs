@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use serde::de::DeserializeOwned;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::time::Instant;
 

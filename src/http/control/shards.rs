@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_cli::api::cluster::{SnapshotAnswer, TransferAnswer, TransferRequest};
-use steadfast_cli::api::problem::{Problem, Retry};
+use steadfast_client::api::cluster::{SnapshotAnswer, TransferAnswer, TransferRequest};
+use steadfast_client::api::problem::{Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_raft::node::leaders::transfer::{LeaderTransferError, LeaderTransferRefusal};
@@ -141,7 +141,7 @@ fn snapshot_problem(error: &SnapshotRequestError) -> Box<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::problem::Outcome;
+    use steadfast_client::api::problem::Outcome;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use percent_encoding::percent_decode_str;
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::users::{
+use steadfast_client::api::problem::Problem;
+use steadfast_client::api::users::{
     GrantView, Identity, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
 };
 use steadfast_raft::node::api::RequestError;

@@ -1,6 +1,6 @@
 //! Converts the node's status to wire types.
 
-use steadfast_cli::api::{cluster as wire, routing};
+use steadfast_client::api::{cluster as wire, routing};
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole};
 use steadfast_raft::cluster::status::health::UnreadyNodesAndWarnings;
 use steadfast_raft::cluster::status::warnings::ClusterWarning;

@@ -2,8 +2,8 @@
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_cli::api::key::to_key64;
-use steadfast_cli::api::watch::ChangesAnswer;
+use steadfast_client::api::key::to_key64;
+use steadfast_client::api::watch::ChangesAnswer;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::watch::changes::ConfirmedChanges;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind, PublishAnswer};
-use steadfast_cli::api::key::to_key64;
-use steadfast_cli::api::ops::text_or_base64;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::channel::{ChannelEvent, ChannelEventKind, PublishAnswer};
+use steadfast_client::api::key::to_key64;
+use steadfast_client::api::ops::text_or_base64;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::pubsub::{

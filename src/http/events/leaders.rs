@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use axum::extract::Request;
-use steadfast_cli::api::session::{ObserveEvent, ObserveEventKind};
+use steadfast_client::api::session::{ObserveEvent, ObserveEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::LockWait;

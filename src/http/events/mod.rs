@@ -4,10 +4,10 @@
 
 use axum::extract::Request;
 use axum::response::Response;
-use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind};
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::session::{ObserveEvent, ObserveEventKind};
-use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
+use steadfast_client::api::channel::{ChannelEvent, ChannelEventKind};
+use steadfast_client::api::problem::Problem;
+use steadfast_client::api::session::{ObserveEvent, ObserveEventKind};
+use steadfast_client::api::watch::{WatchEvent, WatchEventKind};
 
 use self::stream::EventFraming;
 use super::route::HttpRoute;

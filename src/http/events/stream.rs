@@ -14,8 +14,8 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::stream::{self, StreamExt};
 use serde::Serialize;
-use steadfast_cli::api::bulk::NDJSON;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::bulk::NDJSON;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -2,10 +2,10 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::text_or_base64;
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::text_or_base64;
+use steadfast_client::api::problem::Problem;
+use steadfast_client::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;

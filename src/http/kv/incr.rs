@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Uri};
-use steadfast_cli::api::incr::{IncrRequest, PATH};
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::incr::{IncrRequest, PATH};
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};

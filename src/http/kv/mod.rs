@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::LongPollReadError;

@@ -2,13 +2,13 @@
 //! `then[3].put`.
 
 use bytes::Bytes;
-use steadfast_cli::api::incr::IncrRequest;
-use steadfast_cli::api::key::from_key64;
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{
+use steadfast_client::api::incr::IncrRequest;
+use steadfast_client::api::key::from_key64;
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::{
     DeleteOp, DeleteResult, GetOp, GetResult, IncrOp, IncrResult, Must, Op, OpResult, PutOp, PutResult, text_or_base64,
 };
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{Database, Key, Revision, Value};
 use steadfast_raft::node::api::ResponseHeader;
 use steadfast_state::entry::increment::IncrementResult;

@@ -11,9 +11,9 @@ use std::time::Duration;
 use axum::http::header::CONTENT_RANGE;
 use axum::http::{HeaderMap, Uri};
 use bytes::Bytes;
-use steadfast_cli::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::{duration, header};
+use steadfast_client::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
+use steadfast_client::api::problem::Problem;
+use steadfast_client::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
@@ -339,7 +339,7 @@ mod tests {
     fn assert_refused(request: &[&str], status: u16, code: &str) -> Problem {
         let problem = *parse_request(request).expect_err("bad input");
         assert_eq!((problem.status, problem.code.as_str()), (status, code), "{request:?}");
-        assert_eq!(problem.outcome, steadfast_cli::api::problem::Outcome::NotApplied);
+        assert_eq!(problem.outcome, steadfast_client::api::problem::Outcome::NotApplied);
         assert!(problem.hint.is_some(), "{request:?} says what to do");
         problem
     }

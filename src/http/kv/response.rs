@@ -14,11 +14,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use steadfast_cli::api::command::CommandAnswer;
-use steadfast_cli::api::header;
-use steadfast_cli::api::incr::IncrAnswer;
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::command::CommandAnswer;
+use steadfast_client::api::header;
+use steadfast_client::api::incr::IncrAnswer;
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
@@ -365,7 +365,7 @@ fn add_version_headers(headers: &mut HeaderMap, revision: Revision, expires_in: 
 #[cfg(test)]
 mod tests {
     use axum::body::to_bytes;
-    use steadfast_cli::api::problem::Problem;
+    use steadfast_client::api::problem::Problem;
     use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, ReplicaId, ShardId, SlotMapEpoch, Value};
     use steadfast_raft::node::api::ValueType;
 

@@ -2,9 +2,9 @@
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::text_or_base64;
-use steadfast_cli::api::session::SequentialKey;
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::text_or_base64;
+use steadfast_client::api::session::SequentialKey;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 use tokio::time::Instant;

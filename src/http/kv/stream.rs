@@ -5,7 +5,7 @@ use std::io;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use steadfast_cli::api::key::to_key64;
+use steadfast_client::api::key::to_key64;
 use steadfast_raft::service::large_replies::ReplyStream;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 

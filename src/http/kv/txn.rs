@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Uri};
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::Op;
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::Op;
+use steadfast_client::api::problem::Problem;
+use steadfast_client::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_codec::types::{Database, Revision, Slot};

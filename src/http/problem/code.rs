@@ -1,6 +1,6 @@
 //! Every error code, declared once: for responses, the OpenAPI document and the reference.
 
-use steadfast_cli::api::problem::{Outcome, Problem, Retry};
+use steadfast_client::api::problem::{Outcome, Problem, Retry};
 
 /// What is declared about a code.
 #[derive(Clone, Copy, Debug)]
@@ -565,7 +565,7 @@ mod tests {
     #[test]
     fn declared_problem_codes_are_those_that_server_and_client_use() {
         let server = read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http"));
-        let client = include_str!("../../../cli/src/api/problem.rs");
+        let client = include_str!("../../../cli/client/src/api/problem.rs");
         let client = client.split_once("pub mod code {").unwrap().1.split_once("\n}").unwrap().0;
         let of_client: Vec<_> = client.split('"').skip(1).step_by(2).collect();
         for name in &of_client {

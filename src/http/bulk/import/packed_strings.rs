@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use steadfast_cli::api::key::from_key64;
+use steadfast_client::api::key::from_key64;
 
 /// Byte strings, read from a JSON array of strings, integers and `{"base64url": ..}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_cli::api::problem::Problem;
+use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse, ValueType};
 use steadfast_raft::service::Node;

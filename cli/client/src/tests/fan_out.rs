@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::api::many::{ItemOutcome, ManyAnswer};
 use crate::api::ops::Op;
-use crate::client::fan_out::{EncodedBatchItem, items_fitting_one_request};
-use crate::client::list::Listing;
+use crate::fan_out::{EncodedBatchItem, items_fitting_one_request};
+use crate::list::Listing;
 
 /// In the first half of the slots, and in the second.
 const LOW: &str = "bar";

@@ -1,13 +1,14 @@
-//! The client: typed calls over HTTP.
+//! The Rust client of steadfast: typed calls over HTTP. The server uses the wire types in [`api`] too, so that the two
+//! ends cannot disagree.
 //!
-//! It knows several endpoints and [fails over](failover) between them. A write takes effect at
+//! A [`Client`] knows several endpoints and [fails over](failover) between them. A write takes effect at
 //! most once: one that gets no answer is repeated only under an idempotency key (decision 39). A redirect
 //! (307) is safe to follow, because the node that sends it has applied nothing.
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), steadfast_cli::client::ClientError> {
-//! use steadfast_cli::client::Client;
-//! use steadfast_cli::client::kv::{Condition, Consistency};
+//! # async fn example() -> Result<(), steadfast_client::ClientError> {
+//! use steadfast_client::Client;
+//! use steadfast_client::kv::{Condition, Consistency};
 //!
 //! let client = Client::new(&["127.0.0.1:7301, 127.0.0.1:7302".to_owned()], None)?.routed();
 //! client.put(b"greeting", "hello".into(), None, &Condition::Always).await?;
@@ -20,6 +21,8 @@
 //! [`ClientError::outcome`] says what became of a failed write: `NotApplied` may be retried,
 //! `Unknown` must be read back first. The crate's examples show the patterns, and `every_call`
 //! shows each call.
+
+#![warn(missing_docs)]
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,6 +37,7 @@ use crate::api::header;
 use crate::api::session::Fence;
 
 mod answer;
+pub mod api;
 mod backup;
 pub mod bulk;
 pub mod cache;
@@ -42,10 +46,10 @@ pub mod claims;
 mod cluster;
 pub mod command;
 pub mod curl;
-#[cfg(feature = "commands")]
 mod diagnostics;
 mod endpoint;
 pub mod error;
+pub mod exit;
 mod failover;
 mod fan_out;
 mod health;

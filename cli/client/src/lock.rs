@@ -1,11 +1,11 @@
 //! Locks and elections. An election is a lock whose holder, the leader, has a value.
 //!
 //! ```no_run
-//! # async fn example(client: steadfast_cli::client::Client) -> Result<(), steadfast_cli::client::ClientError> {
+//! # async fn example(client: steadfast_client::Client) -> Result<(), steadfast_client::ClientError> {
 //! use std::time::Duration;
 //!
-//! use steadfast_cli::client::kv::Condition;
-//! use steadfast_cli::client::lock::LockOptions;
+//! use steadfast_client::kv::Condition;
+//! use steadfast_client::lock::LockOptions;
 //!
 //! let session = client.open_session(Duration::from_secs(10)).await?;
 //! let lock = session.lock("report", &LockOptions::default()).await?.expect("it waits without limit");

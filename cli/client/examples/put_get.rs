@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use steadfast_cli::client::kv::{Condition, Consistency};
-use steadfast_cli::client::{Client, Error};
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::{Client, Error};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {

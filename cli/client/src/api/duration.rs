@@ -37,7 +37,8 @@ pub fn format_ms(ms: u64) -> String {
     }
 }
 
-pub(crate) fn duration_to_ms(duration: Duration) -> u64 {
+/// Returns the whole milliseconds of a duration, or `u64::MAX` if there are more.
+pub fn duration_to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

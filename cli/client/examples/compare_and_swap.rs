@@ -11,9 +11,9 @@
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]
 
-use steadfast_cli::api::problem::{Outcome, code};
-use steadfast_cli::client::kv::{Condition, Consistency};
-use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
+use steadfast_client::api::problem::{Outcome, code};
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
 /// Retry limit: more failures than this are not just a race.
 const ATTEMPTS_MAX: usize = 100;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::*;
-use crate::client::lock::LockOptions;
-use crate::client::session::Session;
+use crate::lock::LockOptions;
+use crate::session::Session;
 
 const QUEUED: &str = "HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
 const RELEASED: &str = "HTTP/1.1 204 No Content\r\n\r\n";

@@ -13,9 +13,9 @@
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]
 
 use bytes::Bytes;
-use steadfast_cli::api::slot;
-use steadfast_cli::client::kv::{Condition, Consistency, Facts};
-use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
+use steadfast_client::api::slot;
+use steadfast_client::kv::{Condition, Consistency, Facts};
+use steadfast_client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
 /// The newest response metadata of each slot that this client wrote to.
 #[derive(Default)]

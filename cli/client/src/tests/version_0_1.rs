@@ -8,9 +8,9 @@ use crate::api::incr::IncrRequest;
 use crate::api::ops::{Op, PutOp};
 use crate::api::problem::Outcome;
 use crate::api::txn::TxnRequest;
-use crate::client::kv::Condition;
-use crate::client::kv::Level::{self, Linearizable};
-use crate::client::{Client, ClientError};
+use crate::kv::Condition;
+use crate::kv::Level::{self, Linearizable};
+use crate::{Client, ClientError};
 
 async fn make_0_1_calls(client: &Client, ttl_ms: Option<u64>) -> Result<i64, ClientError> {
     client.put(b"k", "v".into(), None, &Condition::Always).await?;
@@ -63,8 +63,8 @@ async fn client_code_for_0_1_compiles_and_sends_the_same_requests() {
 
 #[expect(dead_code, reason = "it is compiled; today's examples are run")]
 mod put_get {
-    use crate::client::kv::{Condition, Level};
-    use crate::client::{Client, ClientError};
+    use crate::kv::{Condition, Level};
+    use crate::{Client, ClientError};
 
     #[tokio::main(flavor = "current_thread")]
     async fn main() -> Result<(), ClientError> {
@@ -84,8 +84,8 @@ mod put_get {
 #[expect(dead_code, reason = "it is compiled; today's examples are run")]
 mod compare_and_swap {
     use crate::api::problem::{Outcome, code};
-    use crate::client::kv::{Condition, Level};
-    use crate::client::{Client, ClientError};
+    use crate::kv::{Condition, Level};
+    use crate::{Client, ClientError};
 
     async fn try_add_to_set(client: &Client, key: &[u8], item: &str) -> Result<String, ClientError> {
         let found = client.get(key, Level::Linearizable).await?.found;
@@ -120,8 +120,8 @@ mod compare_and_swap {
 #[expect(dead_code, reason = "it is compiled; today's examples are run")]
 mod counter {
     use crate::api::incr::IncrRequest;
-    use crate::client::kv::Condition;
-    use crate::client::{Client, ClientError, ENDPOINTS_DEFAULT};
+    use crate::kv::Condition;
+    use crate::{Client, ClientError, ENDPOINTS_DEFAULT};
 
     async fn increment(key: &[u8]) -> Result<i64, ClientError> {
         let client = Client::new(&ENDPOINTS_DEFAULT.map(str::to_owned), None)?.routed();
@@ -135,8 +135,8 @@ mod read_your_writes {
     use bytes::Bytes;
 
     use crate::api::slot;
-    use crate::client::kv::{Condition, Facts, Level};
-    use crate::client::{Client, ClientError};
+    use crate::kv::{Condition, Facts, Level};
+    use crate::{Client, ClientError};
 
     /// The newest response metadata of each slot that this client wrote to.
     #[derive(Default)]

@@ -9,22 +9,22 @@
 
 use std::time::Duration;
 
-use steadfast_cli::api::backup::StoredBackup;
-use steadfast_cli::api::cache::Rank;
-use steadfast_cli::api::cluster::InitRequest;
-use steadfast_cli::api::command::Word;
-use steadfast_cli::api::library::LibraryRequest;
-use steadfast_cli::api::namespace::NamespaceRequest;
-use steadfast_cli::api::ops::Op;
-use steadfast_cli::api::txn::{TxnCondition, TxnRequest};
-use steadfast_cli::api::users::{RoleRequest, TokenRequest, UserRequest};
-use steadfast_cli::client::cache::Caching;
-use steadfast_cli::client::incr::Incr;
-use steadfast_cli::client::kv::{Condition, Consistency};
-use steadfast_cli::client::list::Listing;
-use steadfast_cli::client::lock::LockOptions;
-use steadfast_cli::client::membership::{Begun, Change};
-use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT, Error};
+use steadfast_client::api::backup::StoredBackup;
+use steadfast_client::api::cache::Rank;
+use steadfast_client::api::cluster::InitRequest;
+use steadfast_client::api::command::Word;
+use steadfast_client::api::library::LibraryRequest;
+use steadfast_client::api::namespace::NamespaceRequest;
+use steadfast_client::api::ops::Op;
+use steadfast_client::api::txn::{TxnCondition, TxnRequest};
+use steadfast_client::api::users::{RoleRequest, TokenRequest, UserRequest};
+use steadfast_client::cache::Caching;
+use steadfast_client::incr::Incr;
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::list::Listing;
+use steadfast_client::lock::LockOptions;
+use steadfast_client::membership::{Begun, Change};
+use steadfast_client::{Client, ENDPOINTS_DEFAULT, Error};
 
 /// One key at a time.
 pub(crate) async fn keys(client: &Client) -> Result<(), Error> {

@@ -168,7 +168,8 @@ impl Session {
     }
 
     /// Repeats an idempotent request through failures, for a TTL at most.
-    pub(crate) async fn retry_while_valid<F: Future<Output = Result<(), ClientError>>>(
+    #[doc(hidden)]
+    pub async fn retry_while_valid<F: Future<Output = Result<(), ClientError>>>(
         &self,
         request: impl Fn() -> F,
     ) -> Result<(), ClientError> {

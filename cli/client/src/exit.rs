@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn docs_list_every_exit_code() {
-        let document = include_str!("../../docs/reference/cli.md");
+        let document = include_str!("../../../docs/reference/cli.md");
         let rows = document.split("## Exit codes").nth(1).expect("it has them").lines();
         let rows = rows.filter_map(|row| row.strip_prefix("| ")?.split(' ').next());
         let documented: Vec<u8> = rows.filter_map(|number| number.parse().ok()).collect();

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::*;
-use crate::client::near::{NearCache, NearCacheOptions};
+use crate::near::{NearCache, NearCacheOptions};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -41,7 +41,7 @@ async fn read_until(near: &NearCache, is_done: impl Fn() -> bool) {
 
 #[test]
 fn near_cache_program_in_the_docs_matches_the_compiled_example() {
-    let (_, program) = include_str!("../../../examples/near_cache.rs").split_once("it did\")]\n\n").unwrap();
+    let (_, program) = include_str!("../../examples/near_cache.rs").split_once("it did\")]\n\n").unwrap();
     assert!(include_str!("../../../../docs/reference/near-cache.md").contains(&format!("```rust\n{program}```\n")));
 }
 

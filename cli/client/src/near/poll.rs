@@ -11,7 +11,7 @@ use super::clock::Moment;
 use super::store::NearStore;
 use crate::api::key::{from_key64, to_key64};
 use crate::api::watch::{CHANGES_PATH, ChangesAnswer};
-use crate::client::{ApiRequest, Client, ClientError, append_query_parameter};
+use crate::{ApiRequest, Client, ClientError, append_query_parameter};
 
 /// So a poll may take three quarters of the bound before hits stop.
 const POLLS_PER_BOUND: u32 = 4;

@@ -5,11 +5,11 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 use super::store::NearStore;
 
 #[derive(Debug, Default)]
-pub(in crate::client) struct NearCacheRegistry(RwLock<Vec<Weak<NearStore>>>);
+pub(crate) struct NearCacheRegistry(RwLock<Vec<Weak<NearStore>>>);
 
 /// A write in flight. It invalidates when it is dropped, so that failed and cancelled writes count too.
 #[derive(Debug)]
-pub(in crate::client) struct OwnWrite<'a> {
+pub(crate) struct OwnWrite<'a> {
     registry: &'a NearCacheRegistry,
     keys: Option<&'a [Vec<u8>]>,
 }
@@ -22,7 +22,7 @@ impl NearCacheRegistry {
     }
 
     /// `None`: it may change any key.
-    pub(in crate::client) fn begin_write<'a>(&'a self, keys: Option<&'a [Vec<u8>]>) -> OwnWrite<'a> {
+    pub(crate) fn begin_write<'a>(&'a self, keys: Option<&'a [Vec<u8>]>) -> OwnWrite<'a> {
         OwnWrite { registry: self, keys }
     }
 }

@@ -10,10 +10,10 @@
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]
 
-use steadfast_cli::api::problem::Outcome;
-use steadfast_cli::client::incr::Incr;
-use steadfast_cli::client::kv::Condition;
-use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
+use steadfast_client::api::problem::Outcome;
+use steadfast_client::incr::Incr;
+use steadfast_client::kv::Condition;
+use steadfast_client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
 /// Maximum attempts: each waits for a leader, as long as a request may take.
 const ATTEMPTS_MAX: usize = 10;

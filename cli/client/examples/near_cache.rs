@@ -5,10 +5,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use steadfast_cli::client::Client;
-use steadfast_cli::client::cache::Caching;
-use steadfast_cli::client::kv::Condition;
-use steadfast_cli::client::near::NearCacheOptions;
+use steadfast_client::Client;
+use steadfast_client::cache::Caching;
+use steadfast_client::kv::Condition;
+use steadfast_client::near::NearCacheOptions;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

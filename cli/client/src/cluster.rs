@@ -60,8 +60,8 @@ impl Client {
     }
 
     /// Returns the cache statistics of the first node that answers.
-    #[cfg(feature = "commands")]
-    pub(crate) async fn cache_stats_from_any_node(&self) -> Result<CacheView, ClientError> {
+    #[doc(hidden)]
+    pub async fn cache_stats_from_any_node(&self) -> Result<CacheView, ClientError> {
         self.send(ApiRequest::get_node_local("/v1/cache")).await?.parse_json(false)
     }
 

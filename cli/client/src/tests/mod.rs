@@ -126,7 +126,7 @@ fn problem_response(status: &str, code: &str, outcome: &str) -> &'static str {
 
 #[test]
 fn client_program_in_the_docs_matches_the_compiled_example() {
-    let example = include_str!("../../../examples/put_get.rs");
+    let example = include_str!("../../examples/put_get.rs");
     let (_, program) = example.split_once("it did\")]\n\n").expect("lints are set first");
     let document = include_str!("../../../../docs/rust-client.md");
     assert!(document.contains(&format!("```rust\n{program}```\n")), "docs/rust-client.md is old");
@@ -340,8 +340,8 @@ async fn leader_transfer_errors_map_to_their_cli_exit_codes() {
 /// Every non-deprecated call is in `examples/every_call.rs`, which a test runs against a cluster.
 #[test]
 fn every_public_client_method_appears_in_the_example() {
-    let example = include_str!("../../../examples/every_call.rs");
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/client");
+    let example = include_str!("../../examples/every_call.rs");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut calls = 0;
     for file in std::fs::read_dir(folder).expect("the sources are there") {
         let path = file.expect("a file").path();
@@ -380,7 +380,7 @@ fn all_client_errors_convert_and_give_advice() {
         match how {
             0 => drop(Client::new(&["x".to_owned()], None)?),
             1 => drop(token::Token::read(std::path::Path::new("/nowhere"))?),
-            _ => drop(crate::api::duration::parse_ms("soon")?),
+            _ => drop(api::duration::parse_ms("soon")?),
         }
         Ok(())
     }
