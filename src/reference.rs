@@ -4,7 +4,8 @@
 //! written by hand.
 
 use std::fs;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Asserts that the first table under `heading` has exactly these rows below its header. With `STEADFAST_TEST_WRITE`
 /// set, it writes them instead.
@@ -18,7 +19,7 @@ pub(crate) fn assert_doc_table_matches<const COLUMNS: usize>(
     static PAGES: Mutex<()> = Mutex::new(());
     let expected: String = rows.into_iter().map(|cells| render_row(&cells)).collect();
     let path = format!("{}/docs/reference/{page}", env!("CARGO_MANIFEST_DIR"));
-    let _lock = PAGES.lock().unwrap_or_else(PoisonError::into_inner);
+    let _lock = PAGES.lock();
     let mut text = fs::read_to_string(&path).expect("the page exists");
     let section = text.find(&format!("\n## {heading}\n")).expect("the page has the heading");
     let header_end = "---|\n";

@@ -207,7 +207,8 @@ impl Drop for LogFlushGuard {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -225,7 +226,7 @@ mod tests {
             if self.is_full.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            self.written.lock().expect("nobody panics").extend_from_slice(text);
+            self.written.lock().extend_from_slice(text);
             Ok(text.len())
         }
 
@@ -236,7 +237,7 @@ mod tests {
 
     impl MockStderr {
         fn text(&self) -> String {
-            String::from_utf8(self.written.lock().expect("nobody panics").clone()).expect("text")
+            String::from_utf8(self.written.lock().clone()).expect("text")
         }
     }
 
@@ -283,7 +284,7 @@ mod tests {
     fn stalled_reader_of_log_output_does_not_block_logging() {
         let output = MockStderr::default();
         let log_writer = AsyncLogWriter::start(output.clone());
-        let still = output.reader.lock().expect("nobody panics");
+        let still = output.reader.lock();
         for _ in 0..2 * LINES_MAX {
             TracingEventWriter { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");
         }

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::future::{Ready, ready};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -15,18 +15,19 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tower_service::Service;
 
 type BareServerKeyMap = Arc<Mutex<HashMap<String, Bytes>>>;
 
 fn get_key(State(store): State<BareServerKeyMap>, Path(key): Path<String>) -> Ready<Result<Bytes, StatusCode>> {
-    let store = store.lock().unwrap_or_else(PoisonError::into_inner);
+    let store = store.lock();
     ready(store.get(&key).cloned().ok_or(StatusCode::NOT_FOUND))
 }
 
 fn put_key(State(store): State<BareServerKeyMap>, Path(key): Path<String>, value: Bytes) -> Ready<StatusCode> {
-    store.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
+    store.lock().insert(key, value);
     ready(StatusCode::CREATED)
 }
 

@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
@@ -108,7 +108,7 @@ impl AuditLog {
     }
 
     pub(crate) fn record_denial(&self, actor: &AuditActor, reason: &'static str, action: &'static str) {
-        let mut refusals = self.lock_denials();
+        let mut refusals = self.refusals.lock();
         // Under the lock, so that the times come in order.
         let time_ms = SystemClock.wall_ms();
         let counted =
@@ -122,12 +122,12 @@ impl AuditLog {
 
     /// Returns the latest denials, newest first.
     pub(crate) fn recent_denials(&self) -> Vec<DenialRecord> {
-        self.lock_denials().recent.iter().cloned().collect()
+        self.refusals.lock().recent.iter().cloned().collect()
     }
 
     /// Clears the recent denials. The log file is unaffected.
     pub(crate) fn clear_recent_denials(&self) {
-        self.lock_denials().recent.clear();
+        self.refusals.lock().recent.clear();
     }
 
     fn write_event(&self, event: &str, actor: &AuditActor, fields: &Value) {
@@ -146,10 +146,6 @@ impl AuditLog {
         if let Err(TrySendError::Full(line) | TrySendError::Disconnected(line)) = file.try_send(line + "\n") {
             tracing::warn!("the audit log is behind: {}", line.trim_end());
         }
-    }
-
-    fn lock_denials(&self) -> MutexGuard<'_, RecentDenials> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Passwords and tokens. Only their hashes are stored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use steadfast_state::entry::access::SecretHash;
 use tokio::sync::Semaphore;
@@ -50,19 +51,15 @@ impl PasswordHasher {
 
     /// Returns the cached hash of a correct password.
     pub(super) fn cached(&self, salt: [u8; 16], password: &[u8]) -> Option<SecretHash> {
-        self.lock_cache().get(&hash_token(&[&salt, password].concat())).copied()
+        self.verified.lock().get(&hash_token(&[&salt, password].concat())).copied()
     }
 
     pub(super) fn cache(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
-        let mut remembered = self.lock_cache();
+        let mut remembered = self.verified.lock();
         if remembered.len() == CACHED_MAX {
             remembered.clear();
         }
         remembered.insert(hash_token(&[&salt, password].concat()), hash);
-    }
-
-    fn lock_cache(&self) -> MutexGuard<'_, BTreeMap<SecretHash, SecretHash>> {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode, Uri};
+use parking_lot::Mutex;
 use steadfast_client::api::activity::{ActivitySample, ClientProtocol, SlowRequest};
 use steadfast_codec::types::ShardId;
 use steadfast_raft::cluster::status::cache::NodeCacheStats;
@@ -50,7 +50,7 @@ impl NodeActivity {
     }
 
     pub(super) fn record_request(&self, status: StatusCode, took: Duration) {
-        let mut totals = lock(&self.http);
+        let mut totals = self.http.lock();
         totals.errors += u64::from(status.is_server_error());
         totals.latency.record(took);
     }
@@ -58,21 +58,21 @@ impl NodeActivity {
     pub(super) fn record_slow_request(&self, (method, uri): (&Method, &Uri), client: IpAddr, timing: RequestTiming) {
         let target = uri.path_and_query().map_or("", |it| it.as_str()).chars().take(TARGET_CHARS_MAX).collect();
         let request = timing.to_wire(ClientProtocol::Http, vec![method.to_string(), target], client.to_string());
-        let mut slow_requests = lock(&self.slow_requests);
+        let mut slow_requests = self.slow_requests.lock();
         slow_requests.push_front(request);
         slow_requests.truncate(SLOWLOG_LEN_DEFAULT);
     }
 
     /// Returns those of all protocols, newest first.
     pub(super) fn slow_requests(&self) -> Vec<SlowRequest> {
-        let mut requests = Vec::from(lock(&self.slow_requests).clone());
+        let mut requests = Vec::from(self.slow_requests.lock().clone());
         requests.extend(self.redis_ports.slow_requests());
         requests.sort_by_key(|request| std::cmp::Reverse(request.at_ms));
         requests
     }
 
     pub(super) fn samples_after(&self, after_ms: u64) -> Vec<ActivitySample> {
-        let samples = lock(&self.samples);
+        let samples = self.samples.lock();
         samples.range(samples.partition_point(|sample| sample.at_ms <= after_ms)..).cloned().collect()
     }
 
@@ -87,7 +87,7 @@ impl NodeActivity {
             let now = self.totals(&node);
             let data_bytes = node.data_bytes();
             let sample = ActivitySample { at_ms, data_bytes, resident_bytes: resident_bytes(), ..now.since(&before) };
-            let mut samples = lock(&self.samples);
+            let mut samples = self.samples.lock();
             // The clock may have been set back.
             let earlier = samples.partition_point(|sample| sample.at_ms < at_ms);
             samples.truncate(earlier);
@@ -100,7 +100,7 @@ impl NodeActivity {
     }
 
     fn totals(&self, node: &Node) -> Totals {
-        let http = lock(&self.http).clone();
+        let http = self.http.lock().clone();
         Totals { http, redis: self.redis_ports.totals(), cache: node.cache_stats(), evicted: node.evictions_by_shard() }
     }
 }
@@ -126,8 +126,4 @@ impl Totals {
             ..ActivitySample::default()
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

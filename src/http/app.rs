@@ -1,8 +1,9 @@
 //! What a handler is given besides the request: the port's state, and the client's.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use steadfast_raft::service::Node;
 
 use super::activity::NodeActivity;
@@ -58,6 +59,6 @@ impl std::fmt::Debug for CachedLogin {
 
 impl CachedLogin {
     pub(super) fn lock(&self) -> MutexGuard<'_, Option<(Vec<u8>, Arc<ClientLogin>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -7,7 +7,7 @@
 //! Large bodies wait for memory: see [`super::upload`].
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::Value;
@@ -72,7 +73,7 @@ where
 
     /// Returns what came back, unless the handler has read it all.
     pub(super) fn take_unread(&self) -> Option<UnreadBody<B>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -126,7 +127,7 @@ impl<B> Drop for LentRequestBody<B> {
     fn drop(&mut self) {
         if let Some(body) = self.body.take() {
             let rest = UnreadBody { body, is_begun: self.is_begun };
-            *self.return_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
+            *self.return_slot.lock() = Some(rest);
         }
     }
 }

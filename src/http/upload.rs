@@ -7,7 +7,7 @@
 //! Bytes, large values and JSON values have separate budgets, taken in this order, so requests cannot deadlock.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -104,7 +105,7 @@ impl BodyReservation {
 
     /// Fails if the body was withheld from the handler, whose own error does not say why.
     pub(super) fn fail_if_starved_or_over_limit(self) -> Result<(), Box<Problem>> {
-        let progress = self.lock_state();
+        let progress = self.progress.lock();
         if progress.has_too_many_values {
             let detail = format!("the body has more than {VALUES_MAX} JSON values");
             let hint = "split it; GET /v1/limits has the limits";
@@ -124,16 +125,12 @@ impl BodyReservation {
     fn reserve(&self, budget: Arc<Semaphore>, count: u32) -> BoxFuture<'static, ()> {
         let upload = self.clone();
         Box::pin(async move {
-            upload.lock_state().is_waiting = true;
+            upload.progress.lock().is_waiting = true;
             let permit = budget.acquire_many_owned(count).await.expect("nothing closes it");
-            let mut progress = upload.lock_state();
+            let mut progress = upload.progress.lock();
             progress.is_waiting = false;
             progress.permits.push(permit);
         })
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, BodyReservationState> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -167,7 +164,7 @@ impl HttpBody for MemoryReservingRequestBody {
                     return Poll::Ready(None);
                 };
                 if VALUES_MAX < count {
-                    this.upload.lock_state().has_too_many_values = true;
+                    this.upload.progress.lock().has_too_many_values = true;
                     return Poll::Ready(Some(Err(axum::Error::new("too many values"))));
                 }
                 this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(budget, count));

@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -55,7 +56,7 @@ pub(crate) struct ConnectionTable {
     rejected_count: AtomicU64,
     /// Times are counted from here, in microseconds.
     began: Instant,
-    lock_idle_index: Mutex<IdleConnectionIndex>,
+    idle_index: Mutex<IdleConnectionIndex>,
     /// Bytes of large responses, unsent or being built.
     pub(super) unsent_bytes: AtomicUsize,
 }
@@ -107,7 +108,7 @@ impl ConnectionTable {
             permits: Arc::new(Semaphore::new((connections_max + spare) as usize)),
             rejected_count: AtomicU64::new(0),
             began: Instant::now(),
-            lock_idle_index: Mutex::default(),
+            idle_index: Mutex::default(),
             unsent_bytes: AtomicUsize::new(0),
         })
     }
@@ -146,7 +147,7 @@ impl ConnectionTable {
         let describe = |it: &Arc<ConnectionTableEntry>| {
             (it.address, since(it.connected_at), Some(it.idle_since.load(Relaxed)).filter(|at| *at != UNSET).map(since))
         };
-        self.lock_idle_index().by_idle_since.values().map(describe).collect()
+        self.idle_index.lock().by_idle_since.values().map(describe).collect()
     }
 
     /// Waits until all connections are closed, admitting no new ones.
@@ -160,7 +161,7 @@ impl ConnectionTable {
         let is_full = self.permits.available_permits() < self.spare as usize;
         let is_spare = is_full && !self.evict_longest_idle();
         let now = self.micros_since_start();
-        let mut index = self.lock_idle_index();
+        let mut index = self.idle_index.lock();
         let number = index.next_number;
         index.next_number += 1;
         let state = Arc::new(ConnectionTableEntry {
@@ -182,7 +183,7 @@ impl ConnectionTable {
 
     /// Evicts the longest-idle client, if the port does so. Returns whether there was one.
     pub(super) fn evict_longest_idle(&self) -> bool {
-        let mut index = self.lock_idle_index();
+        let mut index = self.idle_index.lock();
         let has_just_failed = index.last_failed_search.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
         if has_just_failed || self.when_full != ConnectionLimitPolicy::EvictIdle {
             return false;
@@ -210,7 +211,7 @@ impl ConnectionTable {
     /// Disconnects the longest-stalled readers until `excess` bytes are free.
     pub(super) fn disconnect_stalled(&self, mut excess: usize) {
         let Some(since) = self.micros_since_start().checked_sub(to_micros(STALL_TIME)) else { return };
-        let index = self.lock_idle_index();
+        let index = self.idle_index.lock();
         let mut slow: Vec<_> = index
             .by_idle_since
             .values()
@@ -234,10 +235,6 @@ impl ConnectionTable {
 
     fn micros_since_start(&self) -> u64 {
         to_micros(self.began.elapsed())
-    }
-
-    fn lock_idle_index(&self) -> MutexGuard<'_, IdleConnectionIndex> {
-        self.lock_idle_index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -303,7 +300,7 @@ impl Deref for ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         // Its key in the index changes under this lock.
-        let mut index = self.state.table.lock_idle_index();
+        let mut index = self.state.table.idle_index.lock();
         index.by_idle_since.remove(&(self.state.indexed_at.load(Relaxed), self.state.number));
     }
 }
@@ -362,7 +359,7 @@ mod tests {
         assert_eq!(eviction_flags(&connections), [false, false, false, true, false, false, false]);
         drop(connections);
         assert!(!register_connection(&table).await.is_spare);
-        assert!(table.lock_idle_index().by_idle_since.is_empty(), "nobody is remembered");
+        assert!(table.idle_index.lock().by_idle_since.is_empty(), "nobody is remembered");
     }
 
     #[tokio::test(start_paused = true)]

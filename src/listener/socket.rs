@@ -4,10 +4,11 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
@@ -121,14 +122,10 @@ impl SharedSocketReadHalf {
         Self(Arc::new(Mutex::new(stream)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, MaybeTlsReadHalf> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until the client half-closes or disconnects. Unread input hides that.
     pub(crate) async fn wait_for_eof(&self) {
         poll_fn(|context| {
-            match ready!(self.lock().poll_has_data_before_eof(context)) {
+            match ready!(self.0.lock().poll_has_data_before_eof(context)) {
                 Ok(false) | Err(_) => Poll::Ready(()),
                 // The task that reads it gets the next wake-up.
                 Ok(true) => Poll::Pending,
@@ -140,7 +137,7 @@ impl SharedSocketReadHalf {
 
 impl AsyncRead for SharedSocketReadHalf {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.lock()).poll_read(context, buffer)
+        Pin::new(&mut *self.0.lock()).poll_read(context, buffer)
     }
 }
 

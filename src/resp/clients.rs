@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::{ClientProtocol, ClientView};
 use steadfast_codec::types::Database;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, subcommand_arity_error};
@@ -90,7 +91,7 @@ impl Default for RedisClientRegistry {
 
 impl RedisClientRegistry {
     pub(crate) fn register(&self, address: SocketAddr, local: SocketAddr) -> Arc<RedisClientInfo> {
-        let (now, mut connected) = (self.now_ms(), self.lock_clients());
+        let (now, mut connected) = (self.now_ms(), self.connected.lock());
         let number = loop {
             let number = self.accepted.fetch_add(1, Relaxed) % NUMBER_MAX + 1;
             if !connected.contains_key(&number) {
@@ -114,15 +115,15 @@ impl RedisClientRegistry {
     }
 
     pub(super) fn unregister(&self, client: &RedisClientInfo) {
-        self.lock_clients().remove(&client.number);
+        self.connected.lock().remove(&client.number);
     }
 
     pub(super) fn find(&self, id: u64, ids: ClientIdRange) -> Option<Arc<RedisClientInfo>> {
-        self.lock_clients().get(&ids.number(id)?).cloned()
+        self.connected.lock().get(&ids.number(id)?).cloned()
     }
 
     pub(crate) fn connected_count(&self) -> usize {
-        self.lock_clients().len()
+        self.connected.lock().len()
     }
 
     pub(crate) fn connections_ever_accepted(&self) -> u64 {
@@ -150,7 +151,7 @@ impl RedisClientRegistry {
     }
 
     fn close_gracefully(&self, is_meant: impl Fn(&RedisClientInfo) -> bool) {
-        self.lock_clients().values().filter(|client| is_meant(client)).for_each(|client| client.close_gracefully());
+        self.connected.lock().values().filter(|client| is_meant(client)).for_each(|client| client.close_gracefully());
     }
 
     pub(crate) fn touch_last_request_time(&self, client: &RedisClientInfo) {
@@ -168,7 +169,7 @@ impl RedisClientRegistry {
                     let of = of.escape_ascii();
                     return Err(format!("Unknown client type '{of}'").into());
                 }
-                let connected = self.lock_clients();
+                let connected = self.connected.lock();
                 let alike = connected.values().filter(|client| client.client_type().as_bytes() == of);
                 Some(alike.map(|client| ids.id(client.number)).collect())
             }
@@ -181,7 +182,7 @@ impl RedisClientRegistry {
         };
         let now = self.now_ms();
         let mut lines = String::new();
-        for client in self.lock_clients().values() {
+        for client in self.connected.lock().values() {
             if wanted.as_ref().is_none_or(|wanted| wanted.contains(&ids.id(client.number))) {
                 client.write_info_line(ids, now, &mut lines);
             }
@@ -204,7 +205,7 @@ impl RedisClientRegistry {
                 command: Some(details.command.to_owned()).filter(|command| !command.is_empty()),
             }
         };
-        self.lock_clients().values().map(view).collect()
+        self.connected.lock().values().map(view).collect()
     }
 
     pub(super) fn client_info(&self, client: &RedisClientInfo, ids: ClientIdRange) -> RedisReply {
@@ -219,7 +220,7 @@ impl RedisClientRegistry {
             return Err(subcommand_arity_error("CLIENT", b"KILL"));
         }
         if let [address] = args {
-            let connected = self.lock_clients();
+            let connected = self.connected.lock();
             let found = connected.values().find(|it| it.address.to_string().as_bytes() == address);
             return Ok(found.inspect(|client| client.abort()).is_some().into());
         }
@@ -261,7 +262,7 @@ impl RedisClientRegistry {
                 _ => return Err(SYNTAX_ERROR),
             });
         }
-        let connected = self.lock_clients();
+        let connected = self.connected.lock();
         let meant = connected.values().filter(|client| {
             let is_spared = spares_me && ids.id(client.number) == caller;
             !is_spared && is_meant.iter().all(|is_meant| is_meant(client))
@@ -290,10 +291,6 @@ impl RedisClientRegistry {
     fn now_ms(&self) -> u64 {
         to_millis(self.began.elapsed())
     }
-
-    fn lock_clients(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<RedisClientInfo>>> {
-        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl RedisClientDetails {
@@ -304,7 +301,7 @@ impl RedisClientDetails {
 
 impl RedisClientInfo {
     pub(crate) fn lock_details(&self) -> MutexGuard<'_, RedisClientDetails> {
-        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+        self.details.lock()
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use steadfast_raft::latency::LatencyHistogram;
 use steadfast_state::commands::{CommandSpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -53,22 +53,18 @@ impl PerThreadCounters {
     pub(crate) fn of_this_thread(&self) -> MutexGuard<'_, CommandCounters> {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
-        lock(&self.0[THREAD.with(|thread| *thread) % self.0.len()])
+        self.0[THREAD.with(|thread| *thread) % self.0.len()].lock()
     }
 
     pub(crate) fn sum(&self) -> CommandCounters {
         let mut sum = CommandCounters::default();
-        self.0.iter().for_each(|counters| sum.add(&lock(counters)));
+        self.0.iter().for_each(|counters| sum.add(&counters.lock()));
         sum
     }
 
     pub(crate) fn reset(&self) {
-        self.0.iter().for_each(|counters| *lock(counters) = CommandCounters::default());
+        self.0.iter().for_each(|counters| *counters.lock() = CommandCounters::default());
     }
-}
-
-fn lock(counters: &Mutex<CommandCounters>) -> MutexGuard<'_, CommandCounters> {
-    counters.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Default for CommandCounters {

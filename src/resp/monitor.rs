@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::fmt::Write;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use tokio::sync::Notify;
@@ -49,13 +50,9 @@ pub(super) struct Monitor {
     backlog: Arc<MonitorBacklog>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl MonitorRegistry {
     pub(super) fn register(self: &Arc<Self>, client: &Arc<RedisClientInfo>) -> Result<Monitor, Failure> {
-        let mut backlogs = lock(&self.backlogs);
+        let mut backlogs = self.backlogs.lock();
         if backlogs.len() == MONITORS_MAX {
             return Err(format!("this port already has {MONITORS_MAX} monitors; close one first").into());
         }
@@ -72,8 +69,8 @@ impl MonitorRegistry {
 
     pub(super) fn send(&self, line: &str) {
         let line = Arc::<str>::from(line);
-        for backlog in lock(&self.backlogs).iter() {
-            let (lines, bytes) = &mut *lock(&backlog.lines);
+        for backlog in self.backlogs.lock().iter() {
+            let (lines, bytes) = &mut *backlog.lines.lock();
             *bytes += LINE_OVERHEAD_BYTES + line.len();
             if *bytes <= BACKLOG_BYTES_MAX {
                 lines.push_back(Arc::clone(&line));
@@ -90,7 +87,7 @@ impl MonitorRegistry {
 impl Monitor {
     /// Appends a batch of lines. Returns whether there were any.
     pub(super) fn write_lines(&self, replies: &mut ReplyBuffer, protocol: RespVersion) -> bool {
-        let (lines, bytes) = &mut *lock(&self.backlog.lines);
+        let (lines, bytes) = &mut *self.backlog.lines.lock();
         let has_lines = !lines.is_empty();
         while replies.len() < SMALL_BYTES
             && let Some(line) = lines.pop_front()
@@ -109,7 +106,7 @@ impl Monitor {
 
 impl Drop for Monitor {
     fn drop(&mut self) {
-        let mut backlogs = lock(&self.registry.backlogs);
+        let mut backlogs = self.registry.backlogs.lock();
         backlogs.retain(|it| !Arc::ptr_eq(it, &self.backlog));
         self.registry.is_active.store(!backlogs.is_empty(), Relaxed);
     }

@@ -1,9 +1,10 @@
 //! State shared by a port's connections.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
@@ -157,7 +158,7 @@ impl RedisPortState {
     }
 
     pub(super) fn slow_commands(&self) -> MutexGuard<'_, SlowCommands> {
-        self.slow_commands.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slow_commands.lock()
     }
 
     pub(super) fn change_slowlog_settings(&self, change: impl FnOnce(&mut SlowlogSettings)) {

@@ -8,9 +8,10 @@
 //! that has lost its majority closes all connections that need one.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime::spawn;
@@ -85,17 +86,13 @@ impl Sentinel {
         }
     }
 
-    fn confirmed_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn unconfirmed_max(&self) -> Duration {
         TIMEOUTS_UNCONFIRMED_MAX * self.node.tuning().election_max
     }
 
     /// `None`: its map may be out of date.
     fn view(&self) -> Option<SentinelView> {
-        self.confirmed_at().filter(|at| at.elapsed() < self.unconfirmed_max())?;
+        self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
         let (route, nodes) = (self.node.first_shard_route()?, self.node.redis_nodes());
         let instances = nodes.iter().filter_map(|it| {
             let (host, port) = split_host_port(it.address.as_ref()?)?;
@@ -144,7 +141,7 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
         let (node, started) = (&sentinel.node, Instant::now());
         let timeout = node.tuning().election_max;
         if node.confirm_cluster_map(started + timeout).await.is_ok() {
-            (*sentinel.confirmed_at(), failed_for, closed_at) = (Some(started), Duration::ZERO, None);
+            (*sentinel.confirmed_at.lock(), failed_for, closed_at) = (Some(started), Duration::ZERO, None);
             node.set_cut_off(false);
             sleep_until(started + timeout).await;
             continue;

@@ -12,9 +12,10 @@
 //! - Established connections are unaffected when the files change or become invalid.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use steadfast_raft::sys::runtime::spawn;
 use tokio::net::TcpStream;
@@ -117,13 +118,13 @@ impl TlsContext {
     }
 
     fn current(&self) -> Arc<TlsConfigs> {
-        Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.current.read())
     }
 
     /// Reloads the files if they changed and are valid. Returns nothing if unchanged.
     fn reload_if_files_changed(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
-        let mut seen = self.0.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.last_read.lock();
         let read = TlsFileContents::read(settings);
         if seen.as_ref() == read.as_ref().ok() {
             return None;
@@ -131,7 +132,7 @@ impl TlsContext {
         *seen = None;
         let checked = read.and_then(|files| seen.insert(files).build_configs(settings));
         Some(checked.map(|new| {
-            *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+            *self.0.current.write() = Arc::new(new);
         }))
     }
 

@@ -1,8 +1,8 @@
 //! Three nodes that form a cluster.
 
 use std::path::Path;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use steadfast_cli::launch::block_until_ready;
 use tempfile::TempDir;
 
@@ -30,12 +30,12 @@ pub(crate) enum ClusterRunPermit {
 
 /// Waits for the right to run a cluster beside others.
 pub(crate) fn acquire_shared_permit() -> ClusterRunPermit {
-    ClusterRunPermit::Shared { _guard: TURN.read().unwrap_or_else(PoisonError::into_inner) }
+    ClusterRunPermit::Shared { _guard: TURN.read() }
 }
 
 /// Waits until no other cluster runs, and keeps it so.
 pub(crate) fn acquire_exclusive_permit() -> ClusterRunPermit {
-    ClusterRunPermit::Alone { _guard: TURN.write().unwrap_or_else(PoisonError::into_inner) }
+    ClusterRunPermit::Alone { _guard: TURN.write() }
 }
 
 /// A cluster. Its processes and its files are removed when it is dropped.

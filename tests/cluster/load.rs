@@ -11,11 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -87,10 +88,6 @@ enum LoadWriteOutcome {
     Unknown,
 }
 
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl BackgroundLoad {
     /// Starts clients of all nodes.
     pub(crate) fn start(cluster: &ProcessCluster, seed: u64, plan: LoadPlan) -> Self {
@@ -129,14 +126,14 @@ impl BackgroundLoad {
     }
 
     pub(crate) fn acknowledged_count(&self) -> usize {
-        lock_ignoring_poison(&self.shared.acknowledged).len()
+        self.shared.acknowledged.lock().len()
     }
 
     /// Waits for a write that began after `since` to be acknowledged. Returns how long after.
     #[track_caller]
     pub(crate) fn time_to_next_write(&self, since: Instant) -> Duration {
         eventually("a write is acknowledged again", || {
-            let acknowledged = lock_ignoring_poison(&self.shared.acknowledged);
+            let acknowledged = self.shared.acknowledged.lock();
             let later = acknowledged.iter().rev().take_while(|(_, ended)| since < *ended);
             let ended = later.filter(|(began, _)| since < *began).map(|(_, ended)| *ended);
             ended.min().map(|ended| ended - since)
@@ -152,21 +149,20 @@ impl BackgroundLoad {
         }
         let shared = &self.shared;
         let running: Vec<_> = (0..cluster.nodes.len()).filter(|&node| cluster.nodes[node].is_running()).collect();
-        for (i, key) in lock_ignoring_poison(&shared.keys).iter().enumerate() {
+        for (i, key) in shared.keys.lock().iter().enumerate() {
             let value = cluster.get(running[i % running.len()], &key.name);
             shared.check_read(key, key.floor.load(Ordering::Relaxed), value.as_deref());
-            let shown: Vec<_> =
-                lock_ignoring_poison(&key.seen).intersection(&lock_ignoring_poison(&key.refused)).copied().collect();
+            let shown: Vec<_> = key.seen.lock().intersection(&key.refused.lock()).copied().collect();
             if !shown.is_empty() {
                 shared.record_violation(format!("{}: {shown:?} was shown, yet never applied", key.name));
             }
         }
-        let broken = lock_ignoring_poison(&shared.broken);
+        let broken = shared.broken.lock();
         assert!(broken.is_empty(), "{} promises broken:\n{}", broken.len(), broken.join("\n"));
         let outcome = LoadOutcome {
-            acknowledged: lock_ignoring_poison(&shared.acknowledged).len(),
+            acknowledged: shared.acknowledged.lock().len(),
             reads: shared.reads.load(Ordering::Relaxed),
-            failures: lock_ignoring_poison(&shared.failures).clone(),
+            failures: shared.failures.lock().clone(),
         };
         println!("{} writes acknowledged, {} reads", outcome.acknowledged, outcome.reads);
         for ((node, how), count) in &outcome.failures {
@@ -181,14 +177,14 @@ impl Drop for BackgroundLoad {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if std::thread::panicking() {
-            println!("failures: {:#?}", lock_ignoring_poison(&self.shared.failures));
+            println!("failures: {:#?}", self.shared.failures.lock());
         }
     }
 }
 
 impl LoadSharedState {
     fn new_key(&self, writer: usize) -> Arc<TrackedKey> {
-        let mut keys = lock_ignoring_poison(&self.keys);
+        let mut keys = self.keys.lock();
         let key = Arc::new(TrackedKey {
             name: format!("w{writer}-k{}", keys.len()),
             floor: AtomicU64::new(0),
@@ -211,15 +207,15 @@ impl LoadSharedState {
             self.record_violation(format!("{name}: {shown} is not between {floor} and {attempted}"));
         }
         key.floor.fetch_max(shown, Ordering::SeqCst);
-        lock_ignoring_poison(&key.seen).insert(shown);
+        key.seen.lock().insert(shown);
     }
 
     fn record_violation(&self, what: String) {
-        lock_ignoring_poison(&self.broken).push(what);
+        self.broken.lock().push(what);
     }
 
     fn record_failure(&self, node: usize, how: String) {
-        *lock_ignoring_poison(&self.failures).entry((node + 1, how)).or_default() += 1;
+        *self.failures.lock().entry((node + 1, how)).or_default() += 1;
     }
 }
 
@@ -283,10 +279,10 @@ impl BackgroundLoadWorker {
             match classify_write(&sent) {
                 LoadWriteOutcome::Applied => {
                     key.floor.fetch_max(number, Ordering::SeqCst);
-                    lock_ignoring_poison(&self.shared.acknowledged).push((began, Instant::now()));
+                    self.shared.acknowledged.lock().push((began, Instant::now()));
                 }
                 LoadWriteOutcome::NotApplied => {
-                    lock_ignoring_poison(&key.refused).insert(number);
+                    key.refused.lock().insert(number);
                 }
                 LoadWriteOutcome::Unknown => keys[chosen] = self.shared.new_key(writer),
             }
@@ -296,7 +292,7 @@ impl BackgroundLoadWorker {
     fn run_reader(mut self) {
         while !self.is_stopped() {
             let key = {
-                let keys = lock_ignoring_poison(&self.shared.keys);
+                let keys = self.shared.keys.lock();
                 let recent = keys.len().min(KEYS_READ);
                 if recent == 0 {
                     continue;

@@ -12,10 +12,10 @@
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -115,7 +115,7 @@ fn write_keys_timed(
                 let http = cluster.nodes[client % cluster.nodes.len()].client();
                 scope.spawn(move || {
                     let times = put_all_timed(http, || next(client));
-                    all.lock().expect("no panics").extend(times);
+                    all.lock().extend(times);
                 })
             })
             .collect();
@@ -123,7 +123,7 @@ fn write_keys_timed(
         done.store(true, Ordering::Relaxed);
         watch.join().expect("it does not panic")
     });
-    (all.into_inner().expect("no panics"), seen)
+    (all.into_inner(), seen)
 }
 
 fn put_all_timed(mut http: TestHttpClient, next: impl Fn() -> Option<usize>) -> Vec<(Instant, Duration)> {
@@ -152,7 +152,7 @@ fn many_keys_fit_in_memory_and_survive_a_restart() {
     let mut cluster = ProcessCluster::bootstrap_shards("", SHARDS);
 
     let numbers: Vec<_> = (0..CLIENTS).map(|client| Mutex::new((client..keys).step_by(CLIENTS))).collect();
-    let next = |client: usize| numbers[client].lock().expect("no panics").next();
+    let next = |client: usize| numbers[client].lock().next();
     let began = Instant::now();
     let (_, loading) = write_keys_timed(&cluster, next);
     println!("{keys} keys loaded in {:?}", began.elapsed());
@@ -160,7 +160,7 @@ fn many_keys_fit_in_memory_and_survive_a_restart() {
     let random = Mutex::new(StdRng::seed_from_u64(test_seed()));
     let until = Instant::now() + Duration::from_secs(OVERWRITE_SECONDS[usize::from(checked)]);
     let (times, overwriting) = write_keys_timed(&cluster, |_| {
-        let draw = || random.lock().expect("no panics").random_range(0..keys);
+        let draw = || random.lock().random_range(0..keys);
         (Instant::now() < until).then(draw)
     });
     let beside =

@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -104,7 +103,7 @@ impl GrpcLoadWorker<'_> {
     }
 
     fn tally(&self, record: impl FnOnce(&mut LoadTally)) {
-        record(&mut self.config.shared_tally.lock().unwrap_or_else(PoisonError::into_inner));
+        record(&mut self.config.shared_tally.lock());
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -102,7 +101,7 @@ impl LockLoadWorker<'_> {
     fn record(&self, began: Nanos, verdict: LoadResponseVerdict) {
         let tallier =
             LoadResponseTallier { measure_from: self.schedule.measure_from, allow_misses: false, now: clock::now() };
-        let mut tally = self.config.shared_tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tally = self.config.shared_tally.lock();
         tallier.record(&mut tally, (ExpectedLoadResponseKind::Write, began), verdict, None);
     }
 }

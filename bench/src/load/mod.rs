@@ -13,11 +13,11 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use mio::Token;
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -354,7 +354,7 @@ impl<'a> LoadTimeSeriesSampler<'a> {
     }
 
     fn take_point(&mut self, until: Nanos) -> TimeSeriesPoint {
-        let mut gathered = self.shared_tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gathered = self.shared_tally.lock();
         let point = TimeSeriesPoint::new(&gathered, self.sampled_until, until);
         self.total.merge(&gathered);
         gathered.clear();
@@ -365,7 +365,7 @@ impl<'a> LoadTimeSeriesSampler<'a> {
 
     /// Includes what arrived since the last sample.
     fn finish(mut self) -> (LoadTally, Vec<TimeSeriesPoint>) {
-        let last = self.shared_tally.lock().unwrap_or_else(PoisonError::into_inner).last_response;
+        let last = self.shared_tally.lock().last_response;
         let until = last.saturating_sub(self.measure_from);
         // What is left of a tick may be too short for a rate that means something.
         let is_point = self.sampled_until + self.tick / 2 <= until;
@@ -447,7 +447,7 @@ mod tests {
                 };
                 let (name, key, value) = (word(0), word(1), word(2));
                 received.drain(..length);
-                let mut served = served.lock().expect("a count");
+                let mut served = served.lock();
                 *served += 1;
                 if quirk == MockServerFault::HangsUp(*served) {
                     return Ok(());
@@ -458,7 +458,7 @@ mod tests {
                     let second = Duration::from_secs(1);
                     assert_eq!(nothing.recv_timeout(second), Err(RecvTimeoutError::Timeout));
                 }
-                let mut store = store.lock().expect("a store");
+                let mut store = store.lock();
                 match &name[..] {
                     b"SET" => {
                         store.insert(key, value);
@@ -525,7 +525,7 @@ mod tests {
         let (target, store) = spawn_mock_redis(MockServerFault::None);
         let filled = prefill_target(&target);
         assert_eq!((filled.tally.writes.len(), filled.tally.failure_count()), (500, 0));
-        assert_eq!(store.lock().expect("a store").len(), 500);
+        assert_eq!(store.lock().len(), 500);
         let options = LoadRequestOptions { replicas: 1, ..default_options() };
         for load in [
             default_load(),

@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use mio::Events;
 use mio::event::Event;
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -143,7 +143,7 @@ impl<'a> LoadWorker<'a> {
     }
 
     fn publish_tally(&mut self) {
-        self.config.shared_tally.lock().unwrap_or_else(PoisonError::into_inner).merge(&self.tally);
+        self.config.shared_tally.lock().merge(&self.tally);
         self.tally.clear();
     }
 

@@ -1,9 +1,9 @@
 //! Which nodes have responded lately, and how fast.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Where a node says whether to send it requests.
@@ -43,17 +43,13 @@ impl Default for SharedEndpointHealthTracker {
 }
 
 impl SharedEndpointHealthTracker {
-    fn lock(&self) -> MutexGuard<'_, HedgeDelayAndEndpointHealth> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn hedge_delay(&self) -> Duration {
-        self.lock().hedge_delay
+        self.0.lock().hedge_delay
     }
 
     /// Records a response, with its latency if the request should have been quick.
     pub(super) fn record_response(&self, endpoint: &str, took: Option<Duration>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         // Only tests set a longer delay, which is kept.
         if let Some(took) = took.filter(|_| state.hedge_delay <= HEDGE_DELAY_MAX) {
             let hedge_delay = (state.hedge_delay * 7 + took * HEDGE_FACTOR) / 8;
@@ -64,26 +60,26 @@ impl SharedEndpointHealthTracker {
 
     pub(super) fn mark_unresponsive(&self, endpoint: &str) {
         let until = Instant::now() + AVOID_PERIOD;
-        self.lock().nodes.insert(endpoint.to_owned(), EndpointResponsiveness::Unresponsive { until });
+        self.0.lock().nodes.insert(endpoint.to_owned(), EndpointResponsiveness::Unresponsive { until });
     }
 
     pub(super) fn forget_last_response(&self, endpoint: &str) {
-        self.lock().nodes.remove(endpoint);
+        self.0.lock().nodes.remove(endpoint);
     }
 
     pub(super) fn can_skip_probe(&self, endpoint: &str) -> bool {
-        let last_seen = self.lock().nodes.get(endpoint).copied();
+        let last_seen = self.0.lock().nodes.get(endpoint).copied();
         matches!(last_seen, Some(EndpointResponsiveness::Responded { at }) if at.elapsed() < SKIP_PROBE_PERIOD)
     }
 
     pub(super) fn has_responded_since(&self, endpoint: &str, then: Instant) -> bool {
-        let last_seen = self.lock().nodes.get(endpoint).copied();
+        let last_seen = self.0.lock().nodes.get(endpoint).copied();
         matches!(last_seen, Some(EndpointResponsiveness::Responded { at }) if then < at)
     }
 
     /// Sorts unresponsive nodes last. One call at a time probes whether one is back.
     pub(super) fn sort_unresponsive_last(&self, endpoints: &mut [String]) {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.0.lock(), Instant::now());
         endpoints.sort_by_key(|endpoint| {
             matches!(state.nodes.get(endpoint), Some(EndpointResponsiveness::Unresponsive { until }) if now < *until)
         });
@@ -96,6 +92,6 @@ impl SharedEndpointHealthTracker {
     /// Disables hedging for tests that count requests, because a busy machine would trigger it.
     #[cfg(test)]
     pub(super) fn disable_hedging(&self) {
-        self.lock().hedge_delay = Duration::from_secs(1_000);
+        self.0.lock().hedge_delay = Duration::from_secs(1_000);
     }
 }

@@ -3,9 +3,10 @@
 //! A client has one random key for each write in flight, and uses it again with the next `sequence`. So what the cluster
 //! keeps for it does not grow with its writes. Releases that would ignore the key refuse that parameter.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::call::IdempotencyKey;
@@ -27,12 +28,8 @@ struct KeyPoolState {
 }
 
 impl IdempotencyKeyPool {
-    fn lock(&self) -> MutexGuard<'_, KeyPoolState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn take(&self) -> Option<IdempotencyKey> {
-        let mut pool = self.lock();
+        let mut pool = self.0.lock();
         if pool.refused_until.is_some_and(|until| Instant::now() < until) {
             return None;
         }
@@ -74,7 +71,7 @@ impl RequestOrder {
 impl Drop for RequestOrder {
     fn drop(&mut self) {
         if let Some((pool, key)) = self.key.take() {
-            pool.lock().idle.push(key);
+            pool.0.lock().idle.push(key);
         }
     }
 }
@@ -108,11 +105,11 @@ impl Client {
             return self.send_to_responsive_node(best, call, deadline).await;
         };
         let result = self.send_until_known(best.clone(), &call.with_idempotency_key(key.clone()), deadline).await;
-        pool.lock().idle.push(key);
+        pool.0.lock().idle.push(key);
         if !result.as_ref().is_err_and(refuses_keys) {
             return result;
         }
-        pool.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);
+        pool.0.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);
         self.send_to_responsive_node(best, call, deadline).await
     }
 

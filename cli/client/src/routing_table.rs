@@ -1,9 +1,9 @@
 //! What a client knows of slots, shards and their leaders.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use tokio::time::Instant;
 
@@ -64,24 +64,20 @@ impl CachedRoutingTable {
 }
 
 impl ClientRouter {
-    fn lock(&self) -> MutexGuard<'_, ClientRouterState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the endpoint of the leader of a slot, as far as is known.
     pub(super) fn leader_for_slot(&self, slot: u16) -> Option<String> {
-        let state = self.lock();
+        let state = self.0.lock();
         state.table.leaders.get(&state.table.shard_for_slot(slot)?).cloned()
     }
 
     /// Returns the endpoints of all nodes.
     pub(super) fn node_endpoints(&self) -> Vec<String> {
-        self.lock().table.nodes.values().cloned().collect()
+        self.0.lock().table.nodes.values().cloned().collect()
     }
 
     /// Returns whether the caller should refresh the table: one at a time, and rate-limited.
     pub(super) fn claim_refresh_if_due(&self, age_max: Option<Duration>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let now = Instant::now();
         let old = age_max.is_some_and(|max| state.fetched_at.is_none_or(|read| max < now - read));
         let shall = (old || !state.is_fresh) && state.next_refresh.is_none_or(|next| next <= now);
@@ -92,7 +88,7 @@ impl ClientRouter {
     }
 
     pub(super) fn replace_table_unless_older(&self, routing: &Routing) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let table = CachedRoutingTable::from_routing(routing);
         if state.table.map_epoch <= table.map_epoch {
             state.table = table;
@@ -103,13 +99,13 @@ impl ClientRouter {
 
     /// Marks the table as possibly stale.
     pub(super) fn invalidate(&self) {
-        self.lock().is_fresh = false;
+        self.0.lock().is_fresh = false;
     }
 
     /// Learns from the headers of an answer about a key who leads its shard, and whether the slot map has
     /// changed.
     pub(super) fn update_from_headers(&self, headers: &HeaderMap) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let epoch: Option<u64> = header_number(headers, header::MAP_EPOCH);
         if epoch.is_some_and(|epoch| state.table.map_epoch < epoch) {
             state.is_fresh = false;

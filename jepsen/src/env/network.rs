@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -237,7 +238,7 @@ impl PartitionProxyNetwork {
     }
 
     pub(super) fn set_node_machine(&self, node: u32, machine: u32) {
-        self.network.machines.lock().unwrap_or_else(PoisonError::into_inner).insert(node, machine);
+        self.network.machines.lock().insert(node, machine);
     }
 
     /// Holds what one machine sends to another.
@@ -272,7 +273,7 @@ impl ProxyPartitionState {
     }
 
     fn link_of(&self, ProxiedLinkDirection { node, machine, is_reverse }: ProxiedLinkDirection) -> DirectedLink {
-        let machines = self.machines.lock().unwrap_or_else(PoisonError::into_inner);
+        let machines = self.machines.lock();
         let dialler = machines.get(&node).copied().unwrap_or(node);
         let (from, to) = if is_reverse { (machine, dialler) } else { (dialler, machine) };
         DirectedLink { from, to }

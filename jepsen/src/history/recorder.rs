@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::{
     HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, JepsenOpFunction, NemesisOrObserver,
@@ -100,7 +101,7 @@ impl HistoryRecorder {
     ) {
         let event = blank_event(HistoryProcess::Harness(NemesisOrObserver::Nemesis), kind, function);
         self.append(HistoryEvent { fault: Some(fault), ..event });
-        self.lock_writer().flush();
+        self.file.lock().flush();
     }
 
     pub(crate) fn record_replica_hashes(&self, shard: u32, replicas: Vec<ReplicaHashReport>) {
@@ -122,7 +123,7 @@ impl HistoryRecorder {
     }
 
     fn append(&self, event: HistoryEvent) {
-        let mut lines = self.lock_writer();
+        let mut lines = self.file.lock();
         // Under the lock, so that the order of the lines is that of the times.
         let time_ns = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
         lines.append(HistoryEvent { time_ns, ..event });
@@ -130,16 +131,12 @@ impl HistoryRecorder {
 
     /// Writes what is left and returns the count of lines, or why the history is incomplete.
     pub(crate) fn finish(&self) -> io::Result<u64> {
-        let mut lines = self.lock_writer();
+        let mut lines = self.file.lock();
         lines.flush();
         match lines.failed.take() {
             None => Ok(lines.count),
             Some(error) => Err(error),
         }
-    }
-
-    fn lock_writer(&self) -> MutexGuard<'_, HistoryLineWriter<BufWriter<File>>> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

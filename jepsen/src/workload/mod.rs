@@ -32,10 +32,11 @@
 //! ```
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_cli::api::slot;
 use steadfast_cli::client::kv::Condition;
 use steadfast_cli::client::token::Token;
@@ -474,7 +475,7 @@ impl RotatingKeyPool {
     /// Returns a key to use once, chosen by a number between 0 and 1.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small index")]
     fn pick_key_and_rotate_if_used_up(&self, fraction: f64) -> u64 {
-        let mut active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.active.lock();
         let last = active.len() - 1;
         let (number, uses) = &mut active[((fraction * (last + 1) as f64) as usize).min(last)];
         *uses += 1;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
 use steadfast_codec::types::LeaderTerm;
@@ -80,7 +80,7 @@ pub(crate) struct ShardCounters {
     misses: AtomicU64,
     leader_changes: AtomicU64,
     elections: Mutex<VecDeque<(Instant, LeaderTerm)>>,
-    lock_namespace_hits_and_misses: Mutex<BTreeMap<String, (u64, u64)>>,
+    namespace_hits_and_misses: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
 impl ShardCounters {
@@ -132,7 +132,7 @@ impl ShardCounters {
 
     /// Returns hits and misses by the name of the namespace.
     pub(crate) fn lock_namespace_hits_and_misses(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
-        self.lock_namespace_hits_and_misses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.namespace_hits_and_misses.lock()
     }
 
     pub(crate) fn count_read_round_fallback(&self) {
@@ -158,7 +158,7 @@ impl ShardCounters {
 impl Shard {
     /// Returns when this replica learnt of each of its latest leaders.
     pub(crate) fn recent_elections(&self) -> VecDeque<(Instant, LeaderTerm)> {
-        self.inner.counts.elections.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.counts.elections.lock().clone()
     }
 }
 
@@ -171,7 +171,7 @@ pub(crate) async fn count_leader_changes(shard: Shard) {
         if now.leader.is_some() && now.leader != leader {
             leader = now.leader;
             shard.inner.counts.leader_changes.fetch_add(1, Ordering::Relaxed);
-            let mut elections = shard.inner.counts.elections.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut elections = shard.inner.counts.elections.lock();
             if elections.len() == ELECTIONS_KEPT {
                 elections.pop_front();
             }

@@ -1,8 +1,8 @@
 //! The state after an entry that asks replicas to compare theirs, and then its hash.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use steadfast_codec::types::LogPosition;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
@@ -24,14 +24,14 @@ impl StateHashes {
     pub(super) fn keep_if_asked(&self, entry: &CommittedEntry, after: &AppliedReplicaState) {
         let asks = |command: &LogCommand| matches!(command, LogCommand::Meta(MetaCommand::CompareStates));
         if entry.command_batch().is_some_and(|batch| batch.commands.iter().any(asks)) {
-            *lock(&self.unhashed) = Some(after.clone());
+            *self.unhashed.lock() = Some(after.clone());
             self.has_unhashed.notify_one();
         }
     }
 
     pub(super) async fn next_unhashed(&self) -> AppliedReplicaState {
         loop {
-            if let Some(content) = lock(&self.unhashed).take() {
+            if let Some(content) = self.unhashed.lock().take() {
                 return content;
             }
             self.has_unhashed.notified().await;
@@ -39,20 +39,16 @@ impl StateHashes {
     }
 
     pub(super) fn has_unhashed(&self) -> bool {
-        lock(&self.unhashed).is_some()
+        self.unhashed.lock().is_some()
     }
 
     pub(super) fn record(&self, position: LogPosition, hash: u128) {
-        let mut recent = lock(&self.recent);
+        let mut recent = self.recent.lock();
         recent.push_front((position, hash));
         recent.truncate(HASHES_KEPT);
     }
 
     pub(super) fn get(&self, position: LogPosition) -> Option<u128> {
-        lock(&self.recent).iter().find(|(at, _)| *at == position).map(|(_, hash)| *hash)
+        self.recent.lock().iter().find(|(at, _)| *at == position).map(|(_, hash)| *hash)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

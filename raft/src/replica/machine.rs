@@ -5,13 +5,14 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::{Stream, TryFutureExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision, ShardId};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
@@ -48,6 +49,7 @@ const SHORTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// One node's copy of one shard, shared by apply and readers.
 pub(crate) struct SharedReplicaState {
     pub group: GroupId,
+    /// The lock is that of `std`, which a panic poisons: nobody may read half an entry.
     content: RwLock<AppliedReplicaState>,
     /// The state's bytes as of the last batch, for summing over replicas.
     bytes: AtomicU64,
@@ -208,11 +210,11 @@ impl SharedReplicaState {
     }
 
     pub(super) fn lock_recency(&self) -> MutexGuard<'_, KeyRecencyTable> {
-        self.recency.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recency.lock()
     }
 
     pub(super) fn lock_outcomes(&self) -> MutexGuard<'_, WriteOutcomes> {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outcomes.lock()
     }
 
     pub(super) fn record_outcomes(&self, committed: &CommittedEntry, replies: &[LogCommandReply]) {

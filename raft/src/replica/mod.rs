@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -30,6 +30,7 @@ use openraft::errors::InitializeError;
 use openraft::impls::EmptyNode;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::{Config, Raft, SnapshotPolicy};
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
@@ -408,7 +409,7 @@ impl Shard {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
         }
-        let tasks = std::mem::take(&mut *self.lock_tasks());
+        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
         tasks.iter().for_each(Task::abort);
         self.inner.reads.close();
         self.inner.leases.close();
@@ -421,11 +422,7 @@ impl Shard {
 
     /// Runs a task until the replica stops. If it panics, the replica has halted.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.lock_tasks().push(runtime::spawn(self.inner.panics.clone().watch(task)));
-    }
-
-    fn lock_tasks(&self) -> MutexGuard<'_, Vec<Task<()>>> {
-        self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.tasks.lock().push(runtime::spawn(self.inner.panics.clone().watch(task)));
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::layout;
 use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, Revision};
@@ -70,7 +70,7 @@ impl Shard {
         self.inner.network.announce_commit_to(terms.coordinator.leader.node(), hold.position.index);
         let stage = content.state.stage(hold.time, terms.release);
         let held = HeldStage { coordinator: terms.coordinator, hold, stage, has_run: false, used_at: Instant::now() };
-        self.lock_stages().insert(token, held);
+        self.inner.stages.held.lock().insert(token, held);
         Some(ticket)
     }
 
@@ -85,20 +85,20 @@ impl Shard {
 
     /// Answers a request to a stage, off the runtime. `None`: the stage is gone.
     pub(crate) async fn ask_stage(&self, token: u64, request: Bytes) -> Option<Bytes> {
-        let mut held = self.lock_stages().remove(&token)?;
+        let mut held = self.inner.stages.held.lock().remove(&token)?;
         let run = move || {
             let reply = held.stage.handle_encoded(request).map_err(io::Error::other)?;
             Ok::<_, io::Error>((held, reply))
         };
         let ran = self.inner.replica.blocking_thread().run(run).await;
         let (held, reply) = ran.inspect_err(|error| tracing::error!(%error, "a stage has failed")).ok()?;
-        self.lock_stages().insert(token, HeldStage { has_run: true, used_at: Instant::now(), ..held });
+        self.inner.stages.held.lock().insert(token, HeldStage { has_run: true, used_at: Instant::now(), ..held });
         Some(reply)
     }
 
     /// Drops a stage, and returns its hold unless that has lapsed.
     pub(crate) fn close_stage(&self, token: u64) -> Option<Hold> {
-        let HeldStage { hold, stage, has_run, .. } = self.lock_stages().remove(&token)?;
+        let HeldStage { hold, stage, has_run, .. } = self.inner.stages.held.lock().remove(&token)?;
         if has_run || !hold.is_intact() {
             self.inner.replica.blocking_thread().drop_in_background(stage);
         }
@@ -109,28 +109,21 @@ impl Shard {
     pub(crate) fn keep_state_and_close_stage(&self, token: u64) -> Option<Hold> {
         let (hold, content) = (self.close_stage(token)?, self.read_applied_state());
         (content.position == Some(hold.position) && content.state.prepared_part().is_none()).then(|| {
-            lock(&self.inner.stages.kept).insert(token, (content.state.clone(), Instant::now()));
+            self.inner.stages.kept.lock().insert(token, (content.state.clone(), Instant::now()));
             hold
         })
     }
 
     pub(crate) fn take_kept_state(&self, token: u64) -> Option<ShardStateMachine> {
-        lock(&self.inner.stages.kept).remove(&token).map(|(state, _)| state)
+        self.inner.stages.kept.lock().remove(&token).map(|(state, _)| state)
     }
 
     /// Drops the stages whose coordinators are gone: shard 0 has reached `term`.
     pub(crate) fn close_abandoned_stages(&self, term: LeaderTerm) {
         let is_abandoned = |it: &HeldStage| it.coordinator < term || IDLE_TIME_MAX < it.used_at.elapsed();
-        let tokens: Vec<_> = self.lock_stages().iter().filter(|(_, it)| is_abandoned(it)).map(|it| *it.0).collect();
+        let tokens: Vec<_> =
+            self.inner.stages.held.lock().iter().filter(|(_, it)| is_abandoned(it)).map(|it| *it.0).collect();
         tokens.into_iter().for_each(|token| drop(self.close_stage(token)));
-        lock(&self.inner.stages.kept).retain(|_, (_, kept_at)| kept_at.elapsed() <= IDLE_TIME_MAX);
+        self.inner.stages.kept.lock().retain(|_, (_, kept_at)| kept_at.elapsed() <= IDLE_TIME_MAX);
     }
-
-    fn lock_stages(&self) -> MutexGuard<'_, BTreeMap<u64, HeldStage>> {
-        lock(&self.inner.stages.held)
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

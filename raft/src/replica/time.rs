@@ -5,9 +5,10 @@
 //! A tick is proposed by the leader alone, and only when a deadline is due: a shard without
 //! deadlines costs nothing.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::types::{LogTime, NodeId};
 
 use super::Shard;
@@ -38,31 +39,27 @@ impl ShardClock {
     /// this process has not learnt the time yet, which takes it a second after a start.
     pub(crate) fn next_stamp(&self, voters: &[Vec<NodeId>]) -> Option<LogTime> {
         let boottime = self.clock.boottime();
-        let median = lock(&self.samples).lower_median(voters, self.me, self.clock.wall_ms(), boottime);
-        lock(&self.log_clock).next_stamp(boottime, median)
+        let median = self.samples.lock().lower_median(voters, self.me, self.clock.wall_ms(), boottime);
+        self.log_clock.lock().next_stamp(boottime, median)
     }
 
     /// Returns the time to report to peers: the newest known stamp plus the time since, if known.
     pub(crate) fn current_log_time(&self) -> Option<LogTime> {
-        lock(&self.log_clock).advance_and_read_log_time(self.clock.boottime())
+        self.log_clock.lock().advance_and_read_log_time(self.clock.boottime())
     }
 
     /// Returns the same without committing this process to it.
     pub(crate) fn estimate(&self) -> Option<LogTime> {
-        lock(&self.log_clock).clone().advance_and_read_log_time(self.clock.boottime())
+        self.log_clock.lock().clone().advance_and_read_log_time(self.clock.boottime())
     }
 
     pub(crate) fn observe_applied(&self, stamp: LogTime) {
-        lock(&self.log_clock).observe_applied(stamp, self.clock.boottime());
+        self.log_clock.lock().observe_applied(stamp, self.clock.boottime());
     }
 
     pub(crate) fn observe_received(&self, time: LogTime) {
-        lock(&self.log_clock).observe_received(time, self.clock.boottime());
+        self.log_clock.lock().observe_received(time, self.clock.boottime());
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shard {

@@ -11,9 +11,10 @@
 //! Without waiters, an entry costs one atomic load.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use steadfast_codec::types::Key;
 use tokio::sync::Notify;
 
@@ -46,18 +47,14 @@ impl KeyWaitQueues {
             return;
         }
         let changed: BTreeSet<&Key> = changes.iter().collect();
-        let lines = self.lock_queues();
+        let lines = self.0.by_key.lock();
         let woken = changed.into_iter().filter_map(|key| lines.get(key)).flatten();
         woken.for_each(|it| it.notify_one());
     }
 
     /// Wakes all: the state was replaced.
     pub(crate) fn wake_all(&self) {
-        self.lock_queues().values().flatten().for_each(|it| it.notify_one());
-    }
-
-    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<Arc<Notify>>>> {
-        self.0.by_key.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.by_key.lock().values().flatten().for_each(|it| it.notify_one());
     }
 }
 
@@ -66,7 +63,7 @@ impl KeyWaitRegistration {
     pub(crate) fn new(waits: KeyWaitQueues, key: Key, is_single_request: bool) -> Self {
         let woken = Arc::new(Notify::new());
         {
-            let mut lines = waits.lock_queues();
+            let mut lines = waits.0.by_key.lock();
             waits.0.count.fetch_add(1, Ordering::AcqRel);
             waits.0.single_requests.fetch_add(is_single_request.into(), Ordering::AcqRel);
             lines.entry(key.clone()).or_default().push(Arc::clone(&woken));
@@ -82,7 +79,7 @@ impl KeyWaitRegistration {
 
 impl Drop for KeyWaitRegistration {
     fn drop(&mut self) {
-        let mut lines = self.waits.lock_queues();
+        let mut lines = self.waits.0.by_key.lock();
         if let Some(line) = lines.get_mut(&self.key) {
             line.retain(|it| !Arc::ptr_eq(it, &self.woken));
             if line.is_empty() {
@@ -128,7 +125,7 @@ mod tests {
         let key = Key::try_from(Bytes::from_static(b"a")).expect("short");
         let waits = KeyWaitQueues::default();
         let woken = Arc::new(Notify::new());
-        waits.lock_queues().insert(key.clone(), vec![Arc::clone(&woken)]);
+        waits.0.by_key.lock().insert(key.clone(), vec![Arc::clone(&woken)]);
         waits.0.count.store(1, Ordering::Release);
         let mut waiting = Box::pin(woken.notified());
         assert_eq!((&mut waiting).now_or_never(), None);

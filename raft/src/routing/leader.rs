@@ -1,12 +1,12 @@
 //! Who leads a shard, and in which term. A node without a replica asks those that have one, and remembers the answer.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LogPosition, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
 use tokio::time::{Instant, timeout_at};
@@ -57,13 +57,9 @@ impl ShardRequest for LeaderQuery {
 pub(super) struct RemoteLeaders(Mutex<BTreeMap<GroupId, (LogPosition, Instant)>>);
 
 impl RemoteLeaders {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, (LogPosition, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the leader, if it was asked for lately. A hung node is avoided by this until its connection fails.
     pub(super) fn recent_leader(&self, group: GroupId) -> Option<NodeId> {
-        let (position, asked_at) = *self.lock().get(&group)?;
+        let (position, asked_at) = *self.0.lock().get(&group)?;
         (asked_at.elapsed() < limits::PEER_SILENCE_MAX).then(|| position.term.leader.node())
     }
 }
@@ -81,7 +77,7 @@ impl RequestRouter {
         }
         let group = target.group().filter(|_| ReleaseVersion::V0_3 <= target.table.cluster_map().release())?;
         let now = Instant::now();
-        if let Some((position, asked_at)) = self.remote_leaders.lock().get_mut(&group) {
+        if let Some((position, asked_at)) = self.remote_leaders.0.lock().get_mut(&group) {
             if now < *asked_at + age_max {
                 return Some(*position);
             }
@@ -90,7 +86,7 @@ impl RequestRouter {
         }
         let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(group.shard));
         let answer = Box::pin(self.ask_majority_for_leader(group, &nodes, deadline.min(now + QUERY_TIMEOUT))).await?;
-        let mut known = self.remote_leaders.lock();
+        let mut known = self.remote_leaders.0.lock();
         let (position, _) = known.entry(group).or_insert((answer, now));
         *position = answer.max(*position);
         Some(*position)

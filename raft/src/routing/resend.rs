@@ -14,10 +14,10 @@
 //! what it has proposed, and the fence refuses the write should it still arrive. No clock is involved.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
 use steadfast_state::entry::LogCommand;
@@ -89,7 +89,7 @@ impl PendingWrites {
 
     fn begin(&self, node: NodeId, shard: ShardId) -> PendingWrite<'_> {
         let window = &self.shards[shard.0 as usize];
-        let mut locked = lock(window);
+        let mut locked = window.lock();
         let older_pending = u32::try_from(locked.is_pending.len()).expect("no attempt outlasts billions of others");
         let id = WriteId { node, boot: self.boot, sequence: locked.oldest_pending + u64::from(older_pending) };
         locked.is_pending.push_back(true);
@@ -99,7 +99,7 @@ impl PendingWrites {
 
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
-        let mut window = lock(self.window);
+        let mut window = self.window.lock();
         let at = usize::try_from(self.tag.id.sequence - window.oldest_pending).expect("it is in the window");
         window.is_pending[at] = false;
         while window.is_pending.front() == Some(&false) {
@@ -107,10 +107,6 @@ impl Drop for PendingWrite<'_> {
             window.oldest_pending += 1;
         }
     }
-}
-
-fn lock(window: &Mutex<SequenceWindow>) -> MutexGuard<'_, SequenceWindow> {
-    window.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Attempt<'_> {

@@ -13,10 +13,11 @@
 //! keeps meeting writes goes to the coordinator after all.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use steadfast_codec::types::{ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
@@ -68,12 +69,6 @@ struct SplitReads {
     merges: Vec<(Vec<usize>, ReplyMerge)>,
 }
 
-impl CrossingScripts {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 fn script_hash(call: &RedisCall) -> Option<u64> {
     call.as_script().map(|script| xxh3_64(script.text))
 }
@@ -116,7 +111,7 @@ impl Node {
         let owner_of = owners(Arc::clone(&table));
         move |call, slot| {
             let names_several = || call.keys().nth(1).is_some() && call.only_shard(&owner_of).is_none();
-            let has_crossed = || script_hash(call).is_some_and(|it| self.inner.crossing_scripts.lock().contains(&it));
+            let has_crossed = || script_hash(call).is_some_and(|it| self.inner.crossing_scripts.0.lock().contains(&it));
             if may_cross && (names_several() || has_crossed()) {
                 CallPlacement::SeveralShards
             } else {
@@ -148,7 +143,7 @@ impl Node {
     /// Notes that a batch has begun on one shard, and that one of its scripts needs others.
     pub(super) fn note_rerouted_scripts(&self, batch: &WriteRequest) {
         self.inner.router.coordinator.stats.rerouted_scripts.inc();
-        let mut known = self.inner.crossing_scripts.lock();
+        let mut known = self.inner.crossing_scripts.0.lock();
         if CROSSING_SCRIPTS_MAX <= known.len() {
             known.clear();
         }

@@ -1,9 +1,10 @@
 //! Builds the parts of a node, starts their tasks, and stops them in order.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
@@ -113,7 +114,7 @@ impl Node {
             tracing::warn!(%error, "the peer state could not be saved");
         }
         self.inner.ctx.directory.wal().close().await;
-        let writer = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = self.inner.writer.lock().take();
         match writer {
             Some(WalWriterHandle::Thread(thread)) => {
                 // It ends once what is queued is on disk; a panic of its own has aborted already.
@@ -214,7 +215,7 @@ impl NodeInner {
                 }
             }))
         };
-        *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        *self.writer.lock() = Some(task);
     }
 
     /// Starts the background tasks. Each gets its seed by its place in this order.

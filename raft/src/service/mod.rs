@@ -36,8 +36,9 @@ pub mod watch;
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use steadfast_codec::types::ClusterId;
 use tokio::sync::Semaphore;
 

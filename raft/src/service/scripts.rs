@@ -12,12 +12,12 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use steadfast_codec::types::GroupId;
 use steadfast_codec::{ByteSource, Decode, Encode, layout, limits};
 use steadfast_lua::library;
@@ -108,18 +108,14 @@ impl ScriptCacheState {
 }
 
 impl ScriptCache {
-    fn lock(&self) -> MutexGuard<'_, ScriptCacheState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the script's hash, and whether the cache has changed.
     fn insert(&self, script: &CachedScript) -> (Bytes, bool) {
         let hash = Bytes::from(steadfast_lua::sha1_hex(&script.text));
-        (hash.clone(), self.lock().insert(hash, script))
+        (hash.clone(), self.0.lock().insert(hash, script))
     }
 
     fn clear(&self) {
-        *self.lock() = ScriptCacheState::default();
+        *self.0.lock() = ScriptCacheState::default();
     }
 
     pub(crate) fn handle_peer_request(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
@@ -127,7 +123,7 @@ impl ScriptCache {
             ScriptRequest::Store(script) => drop(self.insert(&script)),
             ScriptRequest::Flush => self.clear(),
             ScriptRequest::Fetch(hash) => {
-                let script = self.lock().get(&hash).filter(|it| it.text.len() <= SHARED_BYTES_MAX);
+                let script = self.0.lock().get(&hash).filter(|it| it.text.len() <= SHARED_BYTES_MAX);
                 return Ok(script.map(|it| it.to_bytes()).unwrap_or_default());
             }
         }
@@ -158,7 +154,7 @@ impl Node {
 
     /// Whether this node has the script with this hash.
     pub fn has_script(&self, hash: &[u8]) -> bool {
-        hash.len() == SHA1_HEX_BYTES && self.inner.scripts.lock().get(hash).is_some()
+        hash.len() == SHA1_HEX_BYTES && self.inner.scripts.0.lock().get(hash).is_some()
     }
 
     /// Copies those of the scripts that this node lacks from its peers. Call it before parsing an `EVALSHA`.
@@ -201,7 +197,7 @@ impl Node {
             return call;
         }
         let name: &[u8] = if script.is_read_only { b"EVAL_RO" } else { b"EVAL" };
-        let known = self.inner.scripts.lock().get(script.text);
+        let known = self.inner.scripts.0.lock().get(script.text);
         if let (Some(known), Some((operation, _))) = (known, CommandSpec::by_name(name)) {
             call.operation = operation;
             call.args[0] = known.text;

@@ -21,10 +21,11 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, TtlMs};
 use steadfast_codec::{Decode, Encode, LIST32, OptionalValueCodec, layout, limits};
@@ -563,7 +564,7 @@ impl CollectionViewStore {
 
     /// Keeps a view if there is room, and returns its number.
     fn admit(&self, view: StoredCollectionView, is_extra: bool) -> Result<u64, PeerRequestRefusal> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let mut counted = BTreeSet::new();
         let mut own_bytes = |view: &StoredCollectionView| {
             if view.shared_value.clone().is_none_or(|value| counted.insert(value)) { view.bytes } else { 0 }
@@ -584,7 +585,7 @@ impl CollectionViewStore {
 
     /// Returns a view's content, and notes that it is in use.
     fn use_view(&self, view: u64) -> Option<ViewContent> {
-        lock(&self.table).views.get_mut(&view).map(|kept| {
+        self.table.lock().views.get_mut(&view).map(|kept| {
             kept.used_at = Instant::now();
             kept.content.clone()
         })
@@ -604,7 +605,7 @@ impl CollectionViewStore {
 
     fn read_reply(&self, view: u64, page: u64) -> Result<Bytes, PeerRequestRefusal> {
         let Some(ViewContent::Reply(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
-        let mut cursor = lock(&cursor);
+        let mut cursor = cursor.lock();
         if page == cursor.page_number + 1 {
             cursor.page = ReplyPage { parts: cursor.rest.next_page() }.to_bytes();
             cursor.page_number = page;
@@ -616,13 +617,13 @@ impl CollectionViewStore {
 
     fn close_view(&self, view: u64) {
         // The collection is freed after the lock is released.
-        let closed = lock(&self.table).views.remove(&view);
+        let closed = self.table.lock().views.remove(&view);
         drop(closed);
     }
 
     #[cfg(test)]
     pub(crate) fn view_count(&self) -> usize {
-        lock(&self.table).views.len()
+        self.table.lock().views.len()
     }
 }
 
@@ -631,7 +632,7 @@ async fn sweep_idle_views(table: Weak<Mutex<CollectionViewTable>>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(table) = table.upgrade() else { return };
-        let mut table = lock(&table);
+        let mut table = table.lock();
         table.views.retain(|_, kept| kept.used_at.elapsed() < IDLE_TIMEOUT);
         table.has_sweeper = !table.views.is_empty();
         if !table.has_sweeper {
@@ -646,8 +647,4 @@ fn out_of_order_refusal() -> PeerRequestRefusal {
 
 fn overloaded_refusal() -> PeerRequestRefusal {
     PeerRequestRefusal::new(PeerRefusalReason::Overloaded, CollectionViewError::Overloaded.to_string())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

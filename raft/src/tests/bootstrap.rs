@@ -71,7 +71,7 @@ fn claimed_node_that_cannot_join_is_not_reported_free() {
         assert!(matches!(error, BootstrapError::Unavailable(_)), "{error}");
         assert!(error.to_string().contains("the disk does not answer"), "{error}");
         assert!(hosts.iter().all(SimHost::is_claimed), "nobody forgets");
-        hosts[2].unreadable.lock().expect("nobody panics").take();
+        hosts[2].unreadable.lock().take();
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("the same call goes on");
     });
 }
@@ -214,7 +214,7 @@ fn node_stops_if_it_cannot_rejoin_after_a_failed_release() {
     with_hosts(1, |hosts, _fabric| async move {
         hosts[0].accept_claim(&claim_for_host(7, 0, &[0, 1, 2])).await;
         let unreadable = Some((ShardId::META, io::ErrorKind::Other));
-        *hosts[0].unreadable.lock().expect("nobody panics") = unreadable;
+        *hosts[0].unreadable.lock() = unreadable;
         let inner = &hosts[0].node.inner;
         let log = inner.ctx.directory.wal().group_log(GroupId::first_attempt(ShardId::META));
         let mut releasing = Box::pin(inner.bootstrap.handle_unclaim_request(release_request_body(7)));

@@ -116,11 +116,11 @@ fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
             let (tail, reports) = (hosts[here].node.tail_changes().unwrap(), Mutex::new(Vec::new()));
             let report = |changed: ChangedKeys| match changed {
                 ChangedKeys::Some { keys, flushed } => {
-                    reports.lock().unwrap().extend(keys.into_iter().chain(flushed).map(Key::into_bytes))
+                    reports.lock().extend(keys.into_iter().chain(flushed).map(Key::into_bytes))
                 }
-                ChangedKeys::All => reports.lock().unwrap().push("all".into()),
+                ChangedKeys::All => reports.lock().push("all".into()),
             };
-            let taken = || std::mem::take(&mut *reports.lock().unwrap());
+            let taken = || std::mem::take(&mut *reports.lock());
             let test = async {
                 write_key(&hosts[0], "before").await;
                 assert!(tail.catch_up(|_| true).await);
@@ -156,11 +156,11 @@ fn watch_refuses_a_position_from_the_future() {
         bootstrap_one_shard(&hosts).await;
         for _ in 0..5 {
             let position = open_watch(&hosts[0], None).await.resume_token();
-            positions.lock().unwrap().push(position);
+            positions.lock().push(position);
             write_key(&hosts[0], "w/a").await;
         }
     });
-    let positions = positions.lock().unwrap().clone();
+    let positions = positions.lock().clone();
     with_hosts(1, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         write_key(&hosts[0], "w/a").await;

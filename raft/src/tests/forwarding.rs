@@ -275,7 +275,7 @@ fn slow_follower_does_not_stop_writes_and_catches_up_later() {
         let client = async |client: usize| {
             for number in 0..150 {
                 if let Err(error) = write_bytes(&hosts[leader], client + 8 * number, 32_000).await {
-                    failed.lock().expect("nobody panics").push((started.elapsed(), error));
+                    failed.lock().push((started.elapsed(), error));
                 } else {
                     written.fetch_add(1, Ordering::Relaxed);
                 }
@@ -283,7 +283,7 @@ fn slow_follower_does_not_stop_writes_and_catches_up_later() {
             }
         };
         futures_util::future::join_all((0..8).map(client)).await;
-        let failed = failed.into_inner().expect("nobody panics");
+        let failed = failed.into_inner();
         assert!(failed.is_empty(), "{} failed: {:?}", failed.len(), &failed[..failed.len().min(5)]);
         assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
         let ended = Instant::now();

@@ -122,10 +122,10 @@ fn raft_waits_for_a_snapshot_that_a_full_disk_keeps_it_from_reading() {
     with_hosts(1, |hosts, _fabric| async move {
         let ([host], _) = (&hosts[..], bootstrap_one_shard(&hosts).await) else { panic!("there is one") };
         host.node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
-        *host.unreadable.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::StorageFull));
+        *host.unreadable.lock() = Some((SHARD, io::ErrorKind::StorageFull));
         let repair = async {
             sleep(PATIENCE).await;
-            host.unreadable.lock().expect("nobody panics").take();
+            host.unreadable.lock().take();
         };
         let shard = host.data_replica();
         let (snapshot, ()) = tokio::join!(shard.raft().get_snapshot(), repair);

@@ -17,7 +17,7 @@ thread_local! {
 
 fn measure_memory() -> u64 {
     if let Some(store) = FAILING_STORE.take() {
-        *store.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
+        *store.lock() = Some((SHARD, io::ErrorKind::Other));
     }
     RESIDENT_BYTES.get()
 }

@@ -3,10 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, NodeId, ShardId, SlotMapEpoch, Value};
 use steadfast_state::entry::meta::GroupCreationPhase;
@@ -99,17 +100,16 @@ struct SnapshotWriterCounter {
 
 impl SnapshotWriterCounter {
     fn enter(self: &Arc<Self>) -> SnapshotWriterGuard {
-        let mut counts = self.counts.lock().expect("nobody panics");
+        let mut counts = self.counts.lock();
         counts.0 += 1;
         counts.1 = counts.1.max(counts.0);
         self.more.notify_all();
-        let alone = self.more.wait_timeout_while(counts, self.patience, |counts| counts.1 < 2);
-        drop(alone.expect("nobody panics"));
+        self.more.wait_while_for(&mut counts, |counts| counts.1 < 2, self.patience);
         SnapshotWriterGuard(Arc::clone(self))
     }
 
     fn max_concurrent(&self) -> usize {
-        self.counts.lock().expect("nobody panics").1
+        self.counts.lock().1
     }
 }
 
@@ -118,7 +118,7 @@ struct SnapshotWriterGuard(Arc<SnapshotWriterCounter>);
 
 impl Drop for SnapshotWriterGuard {
     fn drop(&mut self) {
-        self.0.counts.lock().expect("nobody panics").0 -= 1;
+        self.0.counts.lock().0 -= 1;
     }
 }
 
@@ -150,7 +150,7 @@ impl SnapshotStore for FaultySnapshotStore {
     }
 
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>> {
-        match *self.unreadable.lock().expect("nobody panics") {
+        match *self.unreadable.lock() {
             Some((shard, kind)) if shard == group.shard => {
                 return Err(io::Error::new(kind, "the disk does not answer"));
             }

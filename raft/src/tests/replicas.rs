@@ -58,7 +58,7 @@ fn replica_opens_once_its_disk_recovers() {
         assert!(why.contains("check the disk; retrying"), "{why}");
         sleep(Duration::from_secs(5)).await;
         hosts[2].wait_for_unready_reason("shard s4 cannot be opened yet").await;
-        hosts[2].unreadable.lock().expect("nobody panics").take();
+        hosts[2].unreadable.lock().take();
         sleep(PATIENCE).await;
         hosts[2].wait_for_all_replicas(6).await;
         let statuses = hosts[2].node.status().shards;
@@ -146,13 +146,13 @@ fn replaced_replica_is_closed_before_its_log_is_erased() {
         assert!(inner.replicas.claim_log_unless_newer_owner(group, first).await.expect("there is room"));
         inner.replicas.clear_opening_mark(group).await;
         // The log is erased, and then the disk fails: what a crash there would leave.
-        *hosts[0].unreadable.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
+        *hosts[0].unreadable.lock() = Some((SHARD, io::ErrorKind::Other));
         inner.replicas.claim_log_unless_newer_owner(group, second).await.expect_err("the disk does not answer");
         assert!(
             !inner.replicas.claim_log_unless_newer_owner(group, first).await.expect("there is room"),
             "it could open again"
         );
-        hosts[0].unreadable.lock().expect("nobody panics").take();
+        hosts[0].unreadable.lock().take();
         assert!(inner.replicas.claim_log_unless_newer_owner(group, second).await.expect("there is room"));
     });
 }

@@ -1,7 +1,5 @@
 //! Stale reads: how old they admit to be, and how much they reflect.
 
-use std::sync::MutexGuard;
-
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Database, Revision};
 
@@ -162,13 +160,9 @@ fn partitioned_replica_knows_its_staleness_without_earlier_stale_reads() {
 struct AcknowledgedWrites(Mutex<Vec<(Instant, Revision)>>);
 
 impl AcknowledgedWrites {
-    fn lock(&self) -> MutexGuard<'_, Vec<(Instant, Revision)>> {
-        self.0.lock().expect("no panic")
-    }
-
     /// Returns what a state must reflect that misses nothing acknowledged before `instant`.
     fn revision_before(&self, instant: Instant) -> Revision {
-        let all = self.lock();
+        let all = self.0.lock();
         let before = all.iter().filter(|(at, _)| *at < instant).map(|(_, revision)| *revision);
         before.max().unwrap_or_default()
     }
@@ -190,7 +184,7 @@ fn reported_staleness_is_never_exceeded() {
                     let through = &machines[next % 3];
                     let put = through.put(&next.to_string(), Duration::from_secs(3)).await;
                     if let Ok(written) = put {
-                        acknowledged.lock().push((Instant::now(), written.header.applied));
+                        acknowledged.0.lock().push((Instant::now(), written.header.applied));
                     }
                     next += 1;
                     sleep(Duration::from_millis(7)).await;
@@ -227,7 +221,7 @@ fn reported_staleness_is_never_exceeded() {
             });
             let readers = futures_util::future::join_all(readers);
             let ((), (), responses) = tokio::join!(writer, faults, readers);
-            let written = acknowledged.lock().len();
+            let written = acknowledged.0.lock().len();
             assert!(30 < written, "seed {seed}: {written} writes");
             assert!(responses.iter().all(|count| 50 < *count), "seed {seed}: {responses:?}");
         });

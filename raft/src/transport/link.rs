@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use steadfast_codec::DecodeError;
 use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 use steadfast_codec::types::{GroupId, NodeId};
@@ -69,7 +70,6 @@ pub(super) struct PeerLink(Arc<PeerLinkShared>);
 
 struct PeerLinkShared {
     node: NodeId,
-    /// A `std` mutex: it is held for a few steps and never while waiting.
     state: Mutex<PeerLinkState>,
     /// Tells the connection that the queue is not empty.
     wake: Notify,
@@ -98,10 +98,6 @@ impl PeerLink {
         Self(Arc::new(PeerLinkShared { node, state, wake: Notify::new() }))
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, PeerLinkState> {
-        self.0.state.lock().expect("no step below panics")
-    }
-
     pub(super) fn enqueue_request(
         &self,
         kind: PeerRequestKind,
@@ -112,7 +108,7 @@ impl PeerLink {
         if BODY_BYTES_MAX < body.len() {
             return Err(RequestNotSent::TooLarge { bytes: body.len() });
         }
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         state.check_can_enqueue(node, body.len())?;
         state.correlation += 1;
         let frame = PeerFrame { kind: kind as u8, group, correlation: state.correlation, body };
@@ -126,12 +122,12 @@ impl PeerLink {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.lock_state().open
+        self.0.state.lock().open
     }
 
     /// Opens the link for as long as the returned value lives.
     pub(super) fn open(&self) -> OpenLinkGuard {
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         assert!(!state.open, "a link has one connection at a time");
         state.open = true;
         drop(state);
@@ -140,12 +136,12 @@ impl PeerLink {
 
     /// Accepts no more requests. Queued ones are still sent and answered.
     pub(super) fn stop_accepting_requests(&self) {
-        self.lock_state().open = false;
+        self.0.state.lock().open = false;
     }
 
     /// Whether every request has been answered.
     pub(super) fn is_drained(&self) -> bool {
-        self.lock_state().inflight.is_empty()
+        self.0.state.lock().inflight.is_empty()
     }
 
     pub(super) async fn wait_for_queued(&self) {
@@ -155,7 +151,7 @@ impl PeerLink {
     /// Moves all queued frames to the write buffer. Earlier ones must have been written by now.
     pub(super) fn drain_queue_into(&self, outgoing: &mut FrameWriteBuffer) {
         assert!(outgoing.is_empty(), "the bytes being written stay counted until they are");
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         let queue = std::mem::take(&mut state.queue);
         state.unsent_bytes = queue.iter().map(PeerFrame::len).sum();
         drop(state);
@@ -168,7 +164,7 @@ impl PeerLink {
             REFUSED => Err(PeerRequestRefusal::decode(frame.body)?),
             other => return Err(DecodeError::Invalid(format!("a response of kind {other}"))),
         };
-        let sender = self.lock_state().inflight.remove(&frame.correlation);
+        let sender = self.0.state.lock().inflight.remove(&frame.correlation);
         let sender = sender.ok_or_else(|| DecodeError::invalid("a response without a request"))?;
         // The waiter is gone if its deadline has passed.
         drop(sender.send(response));
@@ -198,7 +194,7 @@ pub(super) struct OpenLinkGuard(PeerLink);
 
 impl Drop for OpenLinkGuard {
     fn drop(&mut self) {
-        let mut state = self.0.lock_state();
+        let mut state = self.0.0.state.lock();
         state.open = false;
         state.unsent_bytes = 0;
         let queue = std::mem::take(&mut state.queue);

@@ -38,14 +38,15 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId};
 use tokio::time::{Instant, timeout_at};
@@ -172,10 +173,6 @@ struct PeerStateAndDialTask {
 }
 
 impl PeerTransportInner {
-    fn lock_peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerStateAndDialTask>> {
-        self.peers.lock().expect("no step under this lock panics")
-    }
-
     fn peer_state(&self, node: NodeId) -> Option<Arc<PeerState>> {
         self.peer_states.load().get(&node).cloned()
     }
@@ -196,7 +193,7 @@ impl PeerTransportInner {
     /// be the one that delivers the newer map.
     fn get_or_add_peer(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> Option<Arc<PeerState>> {
         let is_news = (self.callbacks.is_newer_than_map)(node);
-        let mut peers = self.lock_peers();
+        let mut peers = self.peers.lock();
         if is_news && !peers.contains_key(&node) && peers.len() < limits::NODES_MAX {
             peers.insert(node, self.spawn_dialler(node, address));
             self.publish_peers(&peers);
@@ -206,7 +203,7 @@ impl PeerTransportInner {
 
     /// Returns the peers' advertised addresses, to gossip to one of them.
     fn addresses_to_gossip(&self, to: NodeId) -> Vec<GossipedAddress> {
-        let peers = self.lock_peers();
+        let peers = self.peers.lock();
         let others = peers.values().filter(|dialled| dialled.state.node != to);
         others.filter_map(|dialled| dialled.state.gossiped_address()).collect()
     }
@@ -226,19 +223,15 @@ impl PeerTransportInner {
     }
 
     fn take_inbound_tasks(&self) -> Vec<Task<()>> {
-        let mut tasks = std::mem::take(&mut *self.lock_listener_tasks());
-        let accepted = self.tasks.lock().expect("no step under this lock panics").take();
+        let mut tasks = std::mem::take(&mut *self.listening.lock());
+        let accepted = self.tasks.lock().take();
         tasks.extend(accepted.into_iter().flatten());
         tasks
     }
 
-    fn lock_listener_tasks(&self) -> MutexGuard<'_, Vec<Task<()>>> {
-        self.listening.lock().expect("no step under this lock panics")
-    }
-
     /// Runs a task until it or the transport ends.
     fn spawn_owned_task(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock().expect("no step under this lock panics");
+        let mut tasks = self.tasks.lock();
         let Some(tasks) = tasks.as_mut() else { return };
         tasks.retain(|task| !task.is_finished());
         if limits::CONNECTIONS_MAX <= tasks.len() {
@@ -253,7 +246,7 @@ impl PeerTransportInner {
             return true;
         }
         let host = from.rsplit_once(':').map_or(from, |(host, _port)| host);
-        let mut told = self.logged_rejections.lock().expect("no step under this lock panics");
+        let mut told = self.logged_rejections.lock();
         told.retain(|_, at| at.elapsed() < LOG_REPEAT_INTERVAL);
         told.len() < LOGGED_MESSAGES_MAX && told.insert(format!("{host} {end}"), Instant::now()).is_none()
     }
@@ -302,7 +295,7 @@ impl PeerTransport {
             stop: watch::LatestValueSender::default(),
             logged_rejections: Mutex::default(),
         });
-        inner.lock_listener_tasks().push(runtime::spawn(inbound::accept_connections(Arc::clone(&inner), listener)));
+        inner.listening.lock().push(runtime::spawn(inbound::accept_connections(Arc::clone(&inner), listener)));
         Ok(Self { inner, address })
     }
 
@@ -315,7 +308,7 @@ impl PeerTransport {
     /// dropped, and with them their connections.
     pub(crate) fn set_peers(&self, nodes: &BTreeMap<NodeId, PeerAddress>) {
         assert!(nodes.len() <= limits::NODES_MAX, "a cluster has at most that many nodes");
-        let mut peers = self.inner.lock_peers();
+        let mut peers = self.inner.peers.lock();
         peers.retain(|node, dialled| {
             let stays = nodes.contains_key(node);
             if !stays {
@@ -341,7 +334,7 @@ impl PeerTransport {
 
     /// Returns all other nodes of the cluster, by id.
     pub(crate) fn peers(&self) -> Vec<PeerHandle> {
-        let peers = self.inner.lock_peers();
+        let peers = self.inner.peers.lock();
         let of = |dialled: &PeerStateAndDialTask| PeerHandle {
             state: Arc::clone(&dialled.state),
             inner: Arc::clone(&self.inner),
@@ -355,7 +348,7 @@ impl PeerTransport {
     }
 
     pub(crate) fn trigger_status_exchange(&self) {
-        self.inner.lock_peers().values().for_each(|dialled| dialled.state.exchange_now.notify_one());
+        self.inner.peers.lock().values().for_each(|dialled| dialled.state.exchange_now.notify_one());
     }
 
     /// Returns the panic of the listener task or of a task that dials a peer. A panic while serving one inbound
@@ -366,8 +359,8 @@ impl PeerTransport {
             let node = dialled.state.node;
             dialled.task.is_finished().then(|| format!("the task that connects to {node} has exited"))
         };
-        let lost = self.inner.lock_peers().values().find_map(lost);
-        lost.or_else(|| runtime::reap_tasks_returning_panic(&mut self.inner.lock_listener_tasks()))
+        let lost = self.inner.peers.lock().values().find_map(lost);
+        lost.or_else(|| runtime::reap_tasks_returning_panic(&mut self.inner.listening.lock()))
     }
 
     /// Resolves when a peer reports that this node must stop: its directory was replaced or rolled back.
@@ -395,7 +388,7 @@ impl PeerTransport {
     /// Closes all connections and ends all tasks. Unanswered requests are lost.
     pub(crate) async fn shutdown(&self) {
         let mut tasks = self.inner.take_inbound_tasks();
-        let peers = std::mem::take(&mut *self.inner.lock_peers());
+        let peers = std::mem::take(&mut *self.inner.peers.lock());
         self.inner.publish_peers(&BTreeMap::new());
         tasks.extend(peers.into_values().map(|dialled| dialled.task));
         tasks.iter().for_each(Task::abort);

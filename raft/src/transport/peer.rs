@@ -66,19 +66,19 @@ impl PeerHandle {
     /// Returns the age of the current connection, which is always to one process; `None` if requests cannot be sent
     /// now.
     pub(crate) fn connected_for(&self) -> Option<Duration> {
-        let since = *self.state.connected.lock().expect("no step below panics");
+        let since = *self.state.connected.lock();
         since.filter(|_| self.is_connected()).map(|since| since.elapsed())
     }
 
     /// Returns the round-trip time, once there are enough samples.
     pub(crate) fn min_recent_round_trip(&self) -> Option<Duration> {
-        let round_trips = self.state.round_trips.lock().expect("no step below panics");
+        let round_trips = self.state.round_trips.lock();
         round_trips.iter().min().copied().filter(|_| round_trips.len() == ROUND_TRIPS_KEPT)
     }
 
     /// Returns how long the last status exchange took.
     pub(crate) fn last_round_trip(&self) -> Option<Duration> {
-        self.state.round_trips.lock().expect("no step below panics").back().copied()
+        self.state.round_trips.lock().back().copied()
     }
 
     pub(crate) fn counters(&self) -> &PeerCounters {

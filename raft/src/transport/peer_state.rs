@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use steadfast_codec::limits::{READ_CONNECTIONS_PER_PEER_MAX, ROUND_TRIPS_KEPT};
 use steadfast_codec::types::{BootNumber, NodeId, ReleaseVersion};
@@ -121,7 +121,7 @@ impl PeerState {
     }
 
     pub(super) fn lock_addresses(&self) -> MutexGuard<'_, KnownAddressesOfPeer> {
-        self.addresses.lock().expect("no step below panics")
+        self.addresses.lock()
     }
 
     /// Returns its candidate addresses: the last advertised and the listed one. Either may be stale.
@@ -181,15 +181,15 @@ impl PeerState {
     }
 
     pub(super) fn lock_last_failure(&self) -> MutexGuard<'_, Option<(Instant, String)>> {
-        self.last_failure.lock().expect("no step below panics")
+        self.last_failure.lock()
     }
 
     pub(super) fn set_connected(&self, since: Option<Instant>) {
-        *self.connected.lock().expect("no step below panics") = since;
+        *self.connected.lock() = since;
     }
 
     pub(super) fn record_round_trip(&self, took: Duration) {
-        let mut round_trips = self.round_trips.lock().expect("no step below panics");
+        let mut round_trips = self.round_trips.lock();
         if round_trips.len() == ROUND_TRIPS_KEPT {
             round_trips.pop_front();
         }

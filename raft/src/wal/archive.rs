@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use steadfast_codec::limits;
@@ -27,6 +27,7 @@ use steadfast_codec::types::WalSequence;
 
 use super::LogEntry;
 use super::batch::{HEADER_BYTES, SegmentId, WalBatchHeader};
+use super::group_cache::lock_or_panic;
 use super::index::{WalIndex, WalSegmentAndOffset};
 use super::record::collect_group_entries;
 use super::segment::LiveWalSegment;
@@ -49,10 +50,6 @@ pub(super) struct WalReadLocation {
     relocating: Option<Bytes>,
     /// The index up to which to read.
     end: u64,
-}
-
-pub(super) fn lock_archive(archive: &Mutex<WalIndexAndSegments>) -> MutexGuard<'_, WalIndexAndSegments> {
-    archive.lock().expect("nothing panics in the middle of a change")
 }
 
 impl WalIndexAndSegments {
@@ -85,7 +82,7 @@ pub(super) fn read_entries(
 ) -> io::Result<Vec<LogEntry>> {
     let mut piece = WalReadProgress { entries: Vec::new(), next: range.start, bytes_left: bytes_max };
     while piece.next < range.end {
-        let Some(place) = lock_archive(archive).locate(group, piece.next) else { break };
+        let Some(place) = lock_or_panic(archive).locate(group, piece.next) else { break };
         let end = range.end.min(place.end);
         let mut batches = SegmentBatchReader::new(&place);
         while piece.next < end {
@@ -108,7 +105,7 @@ pub(super) fn read_entries(
 
 /// Follows the chain of batches up to `synced`, as a start would.
 pub(super) fn verify_segments(archive: &Mutex<WalIndexAndSegments>, synced: WalSequence) -> io::Result<()> {
-    let segments = lock_archive(archive).live.clone();
+    let segments = lock_or_panic(archive).live.clone();
     // The last batch that was read, and why no more follow it in its segment.
     let mut end: Option<(WalSequence, io::Error)> = None;
     for (segment, live) in segments {

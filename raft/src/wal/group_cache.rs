@@ -17,6 +17,8 @@ const NEWEST_PARTS: usize = 4;
 
 pub(super) type LogCachesByGroup = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
 
+/// Locks a cache or the index. Their mutexes are those of `std`, which a panic poisons, so that no later write builds on
+/// half a change.
 pub(super) fn lock_or_panic<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics in the middle of a change")
 }

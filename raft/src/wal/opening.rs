@@ -7,10 +7,10 @@ use steadfast_codec::limits;
 use steadfast_codec::types::WalSequence;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::archive::{self, WalIndexAndSegments};
+use super::archive::WalIndexAndSegments;
 use super::batch::{BLOCK_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_segment_checksum_seed};
 use super::group::{Wal, WalShared};
-use super::group_cache::{GroupLogCache, LogCachesByGroup};
+use super::group_cache::{GroupLogCache, LogCachesByGroup, lock_or_panic};
 use super::recovery::{LastValidWalBatch, WalRecovery, read_whole_file};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_segment_file};
@@ -63,7 +63,7 @@ fn create_wal_and_writer(
     let (queue, queued) = mpsc::channel(limits::LOG_QUEUE_MAX);
     let (pressure, watched) = watch::channel(pressure);
     let caches = {
-        let archive = archive::lock_archive(&tail.archive);
+        let archive = lock_or_panic(&tail.archive);
         let groups = archive.index.groups.iter();
         let caches =
             groups.map(|(group, holding)| (*group, Arc::new(Mutex::new(GroupLogCache::new(holding.summary.clone())))));

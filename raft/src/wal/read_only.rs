@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex};
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition};
 
 use super::archive::{self, WalIndexAndSegments};
+use super::group_cache::lock_or_panic;
 use super::index::index_after;
 use super::recovery::{SalvagedWal, WalRecovery};
 use super::{GroupLogStatus, LogEntry, WalDirectoryAndIdentity, WalError};
@@ -70,7 +71,8 @@ impl ReadOnlyWal {
     }
 
     pub(crate) fn group_ids(&self) -> BTreeSet<GroupId> {
-        let groups = |stretch| Vec::from_iter(archive::lock_archive(stretch).index.groups.keys().copied());
+        let groups =
+            |stretch: &Mutex<WalIndexAndSegments>| Vec::from_iter(lock_or_panic(stretch).index.groups.keys().copied());
         self.stretches.iter().flat_map(groups).collect()
     }
 
@@ -85,7 +87,7 @@ impl ReadOnlyWal {
     }
 
     fn find_in(&self, stretch: usize, group: GroupId, snapshot: Option<LogPosition>) -> Option<EntriesAfterSnapshot> {
-        let archive = archive::lock_archive(&self.stretches[stretch]);
+        let archive = lock_or_panic(&self.stretches[stretch]);
         let outline = archive.index.group_summary(group);
         let (from, next) = (index_after(snapshot), outline.state.next);
         if from < next && archive.locate(group, from).is_none() {

@@ -27,10 +27,11 @@
 //! [`FILL_TIME`].
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, WalSequence};
@@ -82,7 +83,7 @@ impl WalReservation {
     /// Returns how long its leader must pause before the next entry, if the log is nearly full.
     pub(crate) fn write_pause(&self) -> Option<Duration> {
         let is_low = self.gauges.is_low_on_space.load(Ordering::Relaxed);
-        is_low.then(|| self.gauges.lock_paused_until().checked_duration_since(Instant::now()))?
+        is_low.then(|| self.gauges.paused_until.lock().checked_duration_since(Instant::now()))?
     }
 }
 
@@ -201,7 +202,7 @@ impl WalSharedCounters {
     }
 
     pub(super) fn lock_recent_syncs(&self) -> MutexGuard<'_, VecDeque<Duration>> {
-        self.recent_syncs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent_syncs.lock()
     }
 
     pub(super) fn last_synced(&self) -> WalSequence {
@@ -240,13 +241,9 @@ impl WalSharedCounters {
     pub(super) fn throttle_after(&self, written_bytes: usize) {
         if self.is_low_on_space.load(Ordering::Relaxed) {
             let share = written_bytes as f64 / self.log_room_bytes.load(Ordering::Relaxed).max(1) as f64;
-            let (mut until, now) = (self.lock_paused_until(), Instant::now());
+            let (mut until, now) = (self.paused_until.lock(), Instant::now());
             *until = (now.max(*until) + FILL_TIME.mul_f64(share)).min(now + PAUSE_MAX);
         }
-    }
-
-    fn lock_paused_until(&self) -> MutexGuard<'_, Instant> {
-        self.paused_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn stats(&self) -> WalStats {

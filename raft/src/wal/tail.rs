@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::WalConfig;
 use super::archive::{self, WalIndexAndSegments};
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
+use super::group_cache::lock_or_panic;
 use super::index::WalSegmentAndOffset;
 use super::record::{STATE_BYTES_MAX, WalRecord};
 use super::secret::ChecksumSeed;
@@ -53,7 +54,7 @@ pub(super) struct WalSegmentAppender {
 
 impl WalSegmentAppender {
     fn lock_archive(&self) -> MutexGuard<'_, WalIndexAndSegments> {
-        archive::lock_archive(&self.archive)
+        lock_or_panic(&self.archive)
     }
 
     /// Returns the most bytes of records in one batch, but for a single larger record.
@@ -112,7 +113,7 @@ impl WalSegmentAppender {
         self.synced = self.sequence;
         self.gauges.set_last_synced(self.synced);
         // Every batch is synced now, so its `first` is valid (invariant 4).
-        let mut archive = archive::lock_archive(&self.archive);
+        let mut archive = lock_or_panic(&self.archive);
         let first = archive.oldest_needed_segment(self.segment);
         let unneeded = archive.release_before(first);
         let used = archive.live.len();
@@ -141,7 +142,7 @@ impl WalSegmentAppender {
         self.buffer.begin_batch();
         records.iter().for_each(|record| self.buffer.push(record));
         let shared = Arc::clone(&self.archive);
-        let mut archive = archive::lock_archive(&shared);
+        let mut archive = lock_or_panic(&shared);
         for record in records {
             let fits = archive.index.apply(record, at);
             assert!(fits.is_ok(), "the handles let only records pass that fit: {record:?}");
@@ -213,7 +214,7 @@ impl WalSegmentAppender {
         (self.segment, self.offset, self.next_seed) = (segment, 0, None);
         self.buffer.begin_segment_head(self.live.secret, self.live.file.bytes);
         let shared = Arc::clone(&self.archive);
-        let mut archive = archive::lock_archive(&shared);
+        let mut archive = lock_or_panic(&shared);
         archive.live.insert(segment, Arc::clone(&self.live));
         for (group, holding) in &archive.index.groups {
             self.buffer.push(&WalRecord::State(*group, holding.summary.state));
@@ -253,7 +254,7 @@ impl WalSegmentAppender {
     pub(super) fn update_gauges_get_snapshot_due(&mut self) -> io::Result<GroupsDueForSnapshot> {
         let files = self.segments.ready_count().saturating_add(self.segments.creatable_count()?);
         let (groups, used, live_bytes, pressure) = {
-            let archive = archive::lock_archive(&self.archive);
+            let archive = lock_or_panic(&self.archive);
             let (index, used) = (&archive.index, archive.live.len());
             self.limits.adapt(&self.config, index, used, self.segments.space.free_bytes);
             let bytes = archive.live.values().map(|live| live.file.bytes).sum::<u64>();

@@ -12,12 +12,12 @@ use steadfast_codec::types::GroupId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::SyncCallback;
 use super::group_cache::{LogCachesByGroup, lock_or_panic};
 use super::index::SnapshotCoverage;
 use super::record::WalRecord;
 use super::space::GroupsDueForSnapshot;
 use super::tail::WalSegmentAppender;
-use super::{SyncCallback, archive};
 use crate::mutant::Mutant;
 use crate::sys::disk::{is_disk_full, is_disk_full_or_out_of_fds};
 use crate::sys::runtime::watch;
@@ -201,7 +201,7 @@ impl WalWriter {
                 self.written_bytes = self.gather_batch(record, change, done);
             }
             WalWriterRequest::SnapshotCoverage(group, saved) => {
-                archive::lock_archive(&self.tail.archive).index.record_snapshot(group, saved);
+                lock_or_panic(&self.tail.archive).index.record_snapshot(group, saved);
             }
             WalWriterRequest::RefreshFreeSpace => {
                 self.tail.gauges.is_refresh_pending.store(false, Ordering::Relaxed);

@@ -9,11 +9,12 @@
 //! 3. there are no more increments than requests: nothing is applied twice.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Key;
@@ -26,7 +27,6 @@ use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRe
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::history::{SimHistory, SimInstant};
-use crate::lock_ignoring_poison;
 use crate::machine::{SimMachine, SimProcess};
 
 /// How many tellers there are.
@@ -147,7 +147,7 @@ impl BankClient {
             },
         };
         let end = self.history.record_event(format_args!("teller {} has {outcome:?}", self.number));
-        lock_ignoring_poison(&self.bank.seen).push(BankOperation { begin, end, counts, outcome });
+        self.bank.seen.lock().push(BankOperation { begin, end, counts, outcome });
     }
 }
 
@@ -193,7 +193,7 @@ fn result_to_outcome(result: &WriteResult, applied: u64) -> BankOutcome {
 
 impl SimBankHistory {
     pub(crate) fn find_violations(&self) -> Vec<String> {
-        let seen = lock_ignoring_poison(&self.seen);
+        let seen = self.seen.lock();
         let mut problems = Vec::new();
         let mut counts = BTreeMap::new();
         let mut responses = Vec::new();

@@ -1,10 +1,11 @@
 //! Machines, a network, clients, and what is checked of the cluster as a whole.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
@@ -20,7 +21,6 @@ use crate::bank::{BankClient, SimBankHistory, TELLERS};
 use crate::client::{CLIENTS, KEYS, SimClient};
 use crate::history::{HistoryRecord, SimHistory, SimReadFreshness, SimRequest};
 use crate::ledger::{ClerkRole, SimLedger};
-use crate::lock_ignoring_poison;
 use crate::machine::{SimMachine, machine_of_node, peer_address};
 use crate::trace::{FinishedTrace, SimTrace};
 
@@ -122,12 +122,12 @@ impl SimCluster {
 
     pub(crate) fn add_note(&self, what: &str) {
         self.trace.record(format_args!("{what}"));
-        lock_ignoring_poison(&self.notes).push(format!("{:>6} {what}", self.history.now_ms()));
+        self.notes.lock().push(format!("{:>6} {what}", self.history.now_ms()));
     }
 
     pub(crate) fn report_violation(&self, what: String) {
         self.add_note(&format!("PROBLEM {what}"));
-        lock_ignoring_poison(&self.problems).push(what);
+        self.problems.lock().push(what);
     }
 
     pub(crate) fn report_if_error(&self, done: Result<(), String>) {
@@ -137,11 +137,11 @@ impl SimCluster {
     }
 
     pub(crate) fn notes(&self) -> Vec<String> {
-        lock_ignoring_poison(&self.notes).clone()
+        self.notes.lock().clone()
     }
 
     pub(crate) fn violations(&self) -> Vec<String> {
-        lock_ignoring_poison(&self.problems).clone()
+        self.problems.lock().clone()
     }
 
     pub(crate) fn finish_trace(&self) -> FinishedTrace {
@@ -151,7 +151,7 @@ impl SimCluster {
     /// Returns, by shard, the intervals of true time in which decision 5 guarantees nothing about TTLs.
     pub(crate) fn ttl_unguaranteed_intervals(&self) -> BTreeMap<u32, Vec<(u64, u64)>> {
         let now_ms = self.history.now_ms();
-        let timekeeping = lock_ignoring_poison(&self.timekeeping);
+        let timekeeping = self.timekeeping.lock();
         timekeeping.iter().map(|(&shard, it)| (shard, it.unguaranteed_intervals(now_ms))).collect()
     }
 
@@ -171,7 +171,7 @@ impl SimCluster {
 
     /// Checks that there is one cluster, and all belong to it.
     pub(crate) fn check_single_cluster(&self) {
-        let founded = *lock_ignoring_poison(&self.founded);
+        let founded = *self.founded.lock();
         for machine in self.machines.iter() {
             let cluster = self.cluster_id_of(machine);
             if cluster != founded {
@@ -189,7 +189,7 @@ impl SimCluster {
         let asking = async { process.node.init_cluster(request, Instant::now() + patience).await };
         let response = timeout(patience, process.freezer.clone().run(asking)).await;
         let response = response.map_err(|_late| "no answer")?.map_err(|error| error.to_string())?;
-        let known = *lock_ignoring_poison(&self.founded).get_or_insert(response.cluster);
+        let known = *self.founded.lock().get_or_insert(response.cluster);
         if known != response.cluster {
             self.report_violation(format!("{} was founded beside {known}", response.cluster));
         }
@@ -249,7 +249,7 @@ impl SimCluster {
     }
 
     fn track_log_time(&self, now_ms: u64) {
-        let mut timekeeping = lock_ignoring_poison(&self.timekeeping);
+        let mut timekeeping = self.timekeeping.lock();
         for node in self.machines.iter().filter_map(SimMachine::node) {
             for LocalShardStatus { shard, voters, .. } in node.status().shards {
                 if !voters.is_empty() {
@@ -273,7 +273,7 @@ impl SimCluster {
             let Some(ReplicaStateHash { applied: Some(position), hash, .. }) = node.state_hash(shard).await else {
                 continue;
             };
-            let known = *lock_ignoring_poison(&self.hashes).entry((shard, position)).or_insert(hash);
+            let known = *self.hashes.lock().entry((shard, position)).or_insert(hash);
             if known != hash {
                 let m = machine.index + 1;
                 self.report_violation(format!("{shard} on m{m} is not as elsewhere at {position}"));
@@ -365,7 +365,7 @@ impl SimCluster {
             let equal = |(shard, positions): (&ShardId, &Vec<LogPosition>)| {
                 positions.len() == members(shard) && positions.iter().all(|&position| position == positions[0])
             };
-            if replicas.len() == lock_ignoring_poison(&self.timekeeping).len() && replicas.iter().all(equal) {
+            if replicas.len() == self.timekeeping.lock().len() && replicas.iter().all(equal) {
                 return;
             }
             sleep(LOOK_INTERVAL).await;

@@ -1,11 +1,10 @@
 //! Clients' requests, with their times and outcomes.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::lock_ignoring_poison;
 use crate::trace::SimTrace;
 
 /// A point of a run.
@@ -122,17 +121,13 @@ impl SimHistory {
         Self { origin: Instant::now(), trace: trace.clone(), inner: Mutex::default() }
     }
 
-    fn lock_inner(&self) -> MutexGuard<'_, SimHistoryInner> {
-        lock_ignoring_poison(&self.inner)
-    }
-
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.origin.elapsed().as_millis()).expect("a run is short")
     }
 
     /// Returns an id that no other put has.
     pub(crate) fn next_put_id(&self) -> u64 {
-        let mut inner = self.lock_inner();
+        let mut inner = self.inner.lock();
         inner.ids += 1;
         inner.ids
     }
@@ -150,16 +145,16 @@ impl SimHistory {
     pub(crate) fn record_event(&self, what: fmt::Arguments<'_>) -> SimInstant {
         self.trace.record(what);
         let ms = self.now_ms();
-        let mut inner = self.lock_inner();
+        let mut inner = self.inner.lock();
         inner.order += 1;
         SimInstant { order: inner.order, ms }
     }
 
     pub(crate) fn add_record(&self, record: HistoryRecord) {
-        self.lock_inner().records.push(record);
+        self.inner.lock().records.push(record);
     }
 
     pub(crate) fn take_records(&self) -> Vec<HistoryRecord> {
-        std::mem::take(&mut self.lock_inner().records)
+        std::mem::take(&mut self.inner.lock().records)
     }
 }

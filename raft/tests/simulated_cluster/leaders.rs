@@ -8,7 +8,6 @@ use steadfast_raft::node::api::LocalShardStatus;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{LOOK_INTERVAL, SimCluster};
-use crate::lock_ignoring_poison;
 use crate::machine::{SimMachine, machine_of_node, node_on_machine};
 
 /// How long leaders may take to stabilize once all is well.
@@ -68,7 +67,7 @@ impl SimCluster {
     pub(crate) async fn transfer_leader(&self, asked: usize, shard: ShardId, to: usize) {
         let Some(process) = self.machines[asked].process() else { return };
         self.add_note(&format!("an operator asks m{} that m{} lead {shard}", asked + 1, to + 1));
-        lock_ignoring_poison(&self.chosen).insert(shard, node_on_machine(to));
+        self.chosen.lock().insert(shard, node_on_machine(to));
         let deadline = Instant::now() + TRANSFER_PATIENCE;
         let asking = async { process.node.transfer_leader(shard, node_on_machine(to), deadline).await };
         let response = timeout(2 * TRANSFER_PATIENCE, process.freezer.clone().run(asking)).await;
@@ -89,7 +88,7 @@ impl SimCluster {
             }
             sleep(LOOK_INTERVAL).await;
         }
-        let chosen = lock_ignoring_poison(&self.chosen).clone();
+        let chosen = self.chosen.lock().clone();
         let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
         for (shard, (changes, (_, leader))) in &leaders {
             if chosen.get(shard) != Some(leader) {

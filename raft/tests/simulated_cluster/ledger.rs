@@ -11,11 +11,12 @@
 //! 5. of any two replies with all tallies, one is nowhere behind the other.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Database;
@@ -26,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::SimKeyNames;
 use crate::history::SimHistory;
-use crate::lock_ignoring_poison;
 use crate::machine::{SimMachine, SimProcess};
 
 /// Account `n` is in the slot of key `n`.
@@ -170,7 +170,7 @@ impl SimLedger {
     /// Returns whether there was a reply.
     pub(crate) async fn send_and_record(&self, process: SimProcess, request: LedgerRequest, timeout: Duration) -> bool {
         self.history.record_event(format_args!("a clerk asks m{} for {request:?}", process.machine + 1));
-        let (floor, deadline) = (lock_ignoring_poison(&self.seen).highest, Instant::now() + timeout);
+        let (floor, deadline) = (self.seen.lock().highest, Instant::now() + timeout);
         let asking = process.freezer.clone().run(Box::pin(self.send(&process.node, request, deadline)));
         let response = tokio::select! {
             biased;
@@ -178,7 +178,7 @@ impl SimLedger {
             response = timeout_at(deadline + LATE_MAX, asking) => response.ok(),
         };
         let end_ms = self.history.record_event(format_args!("a clerk has {response:?}")).ms;
-        let mut seen = lock_ignoring_poison(&self.seen);
+        let mut seen = self.seen.lock();
         if !matches!(response, Some(Err(RequestError::NotApplied(_) | RequestError::Redirect(_)))) {
             request.incremented().into_iter().for_each(|account| seen.asked[account] += 1);
         }
@@ -240,13 +240,13 @@ impl SimLedger {
     }
 
     pub(crate) fn find_violations(&self) -> Vec<String> {
-        let answers = lock_ignoring_poison(&self.seen).answers.len();
+        let answers = self.seen.lock().answers.len();
         let too_few = (answers < ANSWERS_MIN).then(|| format!("the clerks had only {answers} answers"));
         self.find_anomalies().into_iter().chain(too_few).collect()
     }
 
     pub(crate) fn find_anomalies(&self) -> Vec<String> {
-        let seen = lock_ignoring_poison(&self.seen);
+        let seen = self.seen.lock();
         let (mut problems, mut makers) = (seen.problems.clone(), BTreeMap::new());
         for it in &seen.answers {
             for account in it.request.incremented() {

@@ -11,10 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use rand::{Rng, RngExt};
 use steadfast_codec::types::NodeId;
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
@@ -28,7 +29,6 @@ use steadfast_raft::sys::runtime::freezer::SimProcessFreezer;
 use steadfast_raft::sys::runtime::{RuntimeHandlePool, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::lock_ignoring_poison;
 use crate::trace::{SimTrace, TracedIo};
 
 /// The wall clocks' common start, in Unix milliseconds.
@@ -146,7 +146,7 @@ impl SimMachine {
     /// Starts a process. If it does not come up, nothing of it is left.
     pub(crate) async fn start(&self) -> Result<(), String> {
         let disk: Arc<dyn Disk> = Arc::new(self.traced(self.disk.clone()));
-        *lock_ignoring_poison(&self.life) = Some(Arc::downgrade(&disk));
+        *self.life.lock() = Some(Arc::downgrade(&disk));
         let freezer = SimProcessFreezer::default();
         let started = freezer.clone().run(self.launch(disk)).await;
         match started {
@@ -249,7 +249,7 @@ impl SimMachine {
     pub(crate) fn thaw(&self) {
         if let Some(process) = self.process().filter(|process| process.freezer.is_frozen()) {
             process.freezer.thaw();
-            *lock_ignoring_poison(&self.thawed) = Some(Instant::now());
+            *self.thawed.lock() = Some(Instant::now());
         }
     }
 
@@ -259,7 +259,7 @@ impl SimMachine {
 
     /// Returns since when no process here has been frozen, if none is: an inner `None` means always.
     pub(crate) fn unfrozen_since(&self) -> Option<Option<Instant>> {
-        (!self.is_frozen()).then(|| *lock_ignoring_poison(&self.thawed))
+        (!self.is_frozen()).then(|| *self.thawed.lock())
     }
 
     pub(crate) fn snapshot_count(&self) -> usize {
@@ -275,7 +275,7 @@ impl SimMachine {
     /// Waits until nothing of the last process is left: no task, no handle, no lock.
     async fn wait_for_teardown(&self) -> Result<(), String> {
         let ended = timeout(END_TIMEOUT, async {
-            while lock_ignoring_poison(&self.life).as_ref().is_some_and(|life| 0 < life.strong_count()) {
+            while self.life.lock().as_ref().is_some_and(|life| 0 < life.strong_count()) {
                 sleep(Duration::from_millis(1)).await;
             }
         });
@@ -408,10 +408,6 @@ impl FaultyNetwork {
         self.fabric.set_latency(Duration::ZERO, Duration::from_millis(1));
     }
 
-    fn lock_links(&self) -> MutexGuard<'_, NetworkLinkFaults> {
-        lock_ignoring_poison(&self.links)
-    }
-
     pub(crate) fn net_for_machine(&self, machine: usize) -> SimHostNetwork {
         self.fabric.host_network(&host_name(machine))
     }
@@ -423,7 +419,7 @@ impl FaultyNetwork {
 
     /// Cuts one direction. Cuts add up.
     pub(crate) fn cut_link(&self, from: usize, to: usize) {
-        *self.lock_links().cuts.entry((from, to)).or_default() += 1;
+        *self.links.lock().cuts.entry((from, to)).or_default() += 1;
         self.fabric.cut_link(&host_name(from), &host_name(to));
     }
 
@@ -434,19 +430,19 @@ impl FaultyNetwork {
 
     /// Adds latency in one direction.
     pub(crate) fn add_latency(&self, from: usize, to: usize, delay: Duration) {
-        self.lock_links().slow.insert((from, to));
+        self.links.lock().slow.insert((from, to));
         self.fabric.set_link_delay(&host_name(from), &host_name(to), delay);
     }
 
     pub(crate) fn clear_latency(&self) {
-        for (from, to) in std::mem::take(&mut self.lock_links().slow) {
+        for (from, to) in std::mem::take(&mut self.links.lock().slow) {
             self.fabric.set_link_delay(&host_name(from), &host_name(to), Duration::ZERO);
         }
     }
 
     /// Undoes one cut of one direction.
     pub(crate) fn heal_link(&self, from: usize, to: usize) {
-        let mut links = self.lock_links();
+        let mut links = self.links.lock();
         let cuts = links.cuts.get_mut(&(from, to)).expect("only what was cut is healed");
         *cuts -= 1;
         if *cuts == 0 {
@@ -458,7 +454,7 @@ impl FaultyNetwork {
 
     /// Returns since when two machines can talk, if they can: an inner `None` means from the start.
     pub(crate) fn connected_since(&self, one: usize, other: usize) -> Option<Option<Instant>> {
-        let links = self.lock_links();
+        let links = self.links.lock();
         let both = [(one, other), (other, one)];
         if both.iter().any(|link| links.cuts.contains_key(link)) {
             return None;

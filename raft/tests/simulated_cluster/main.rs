@@ -44,9 +44,10 @@ mod trace;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_raft::sys::runtime;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
@@ -82,11 +83,6 @@ struct SimRunResult {
 thread_local! {
     /// The panics of this thread, which runs one seed at a time.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Locks what one thread uses, or a few for a moment.
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Records panics wherever they are caught: a node's task that panics ends silently. Shows the nodes' logs on request.
@@ -196,7 +192,7 @@ struct SimRunSummary {
 }
 
 fn run_remaining_seeds(seeds: &Mutex<Vec<u64>>, is_alone: bool) -> Vec<SimRunSummary> {
-    let next = || lock_ignoring_poison(seeds).pop();
+    let next = || seeds.lock().pop();
     let traces = std::env::var_os("SIM_TRACE").map(PathBuf::from);
     let mut all = Vec::new();
     while let Some(seed) = next() {

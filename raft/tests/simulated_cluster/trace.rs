@@ -9,13 +9,14 @@
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, fs, io};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use steadfast_raft::sys::disk::{Disk, DiskFile, DiskSpace};
 use steadfast_raft::sys::net::{Nonce, PeerAddress, PeerListener, PeerNetwork, PeerStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -23,7 +24,6 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::run_seed;
-use crate::lock_ignoring_poison;
 
 /// The trace of one run. Clones share it.
 #[derive(Clone)]
@@ -65,7 +65,7 @@ impl SimTrace {
     }
 
     pub(crate) fn record(&self, event: fmt::Arguments<'_>) {
-        let inner = &mut *lock_ignoring_poison(&self.0);
+        let inner = &mut *self.0.lock();
         let elapsed_us = inner.origin.elapsed().as_micros();
         inner.line.clear();
         let written = fmt::write(&mut inner.line, format_args!("{elapsed_us:>10} {event}\n"));
@@ -78,7 +78,7 @@ impl SimTrace {
     }
 
     pub(crate) fn finish(&self) -> FinishedTrace {
-        let mut inner = lock_ignoring_poison(&self.0);
+        let mut inner = self.0.lock();
         FinishedTrace { events: inner.events, hash: inner.hash.digest(), lines: inner.lines.take() }
     }
 }

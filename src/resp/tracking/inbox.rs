@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use steadfast_codec::{LIST32, layout};
 use steadfast_state::entry::call::RedisReply;
 
@@ -86,7 +86,7 @@ impl InvalidationInbox {
     }
 
     fn take_waiting(&self) -> Option<Box<WaitingInvalidations>> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         self.is_filled.store(false, Ordering::Release);
         waiting.take()
     }
@@ -96,7 +96,7 @@ impl InvalidationInbox {
     }
 
     fn update(&self, change: impl FnOnce(&mut WaitingInvalidations)) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         change(waiting.get_or_insert_default());
         self.is_filled.store(true, Ordering::Release);
         drop(waiting);
@@ -140,10 +140,6 @@ impl InvalidationInbox {
             replies.put_push(&[text_reply("tracking-redir-broken"), count_reply(id)], protocol);
         }
         true
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Box<WaitingInvalidations>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,9 +13,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::Encode;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::service::Node;
@@ -94,10 +95,6 @@ struct RelayedRedirect {
     is_done: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Returns whether a client may be the receiver of a reader that must redirect to `user`.
 pub(in crate::resp) fn check_receiver(receiver: Option<&Arc<RedisClientInfo>>, user: Option<&String>) -> Receipt {
     match receiver {
@@ -156,7 +153,7 @@ impl RemoteRedirects {
             drop(spawn(relay(node.clone(), peer, redirects, Arc::clone(&filled))));
             RelayHandle { added, filled }
         };
-        let RelayHandle { added, filled } = lock(&self.relays).entry(peer).or_insert_with(start).clone();
+        let RelayHandle { added, filled } = self.relays.lock().entry(peer).or_insert_with(start).clone();
         let outbox = Arc::new(Outbox { invalidations: InvalidationInbox::default(), is_broken: false.into(), filled });
         let redirect = Redirect { id: request.receiver_id, target: RedirectTarget::Remote(Arc::clone(&outbox)) };
         let ((opened, receipt), serial) = (oneshot::channel(), self.last_serial.fetch_add(1, Relaxed));
@@ -172,7 +169,7 @@ impl RemoteRedirects {
         Delivery { redirect, receiver, stage, invalidations }: Delivery,
         find: impl Fn(u64) -> Option<Arc<RedisClientInfo>>,
     ) -> Receipt {
-        let (receiver, mut leases) = (find(receiver), lock(&self.leases));
+        let (receiver, mut leases) = (find(receiver), self.leases.lock());
         let receipt = match (&stage, leases.remove(&redirect)) {
             (RedirectStage::First { user }, _) => check_receiver(receiver.as_ref(), user.as_ref()),
             (RedirectStage::Next | RedirectStage::Last, Some(_)) => check_receiver(receiver.as_ref(), None),
@@ -197,7 +194,7 @@ async fn watch_lease(
 ) {
     loop {
         let ends_at = {
-            let mut leases = lock(&leases);
+            let mut leases = leases.lock();
             let Some(ends_at) = leases.get(&redirect).copied() else { return };
             if ends_at <= Instant::now() {
                 leases.remove(&redirect);

@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join;
+use parking_lot::{Mutex, MutexGuard};
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
@@ -109,7 +110,7 @@ impl TrackingTable {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, TrackedKeys> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn add_tracker(

@@ -11,10 +11,11 @@
 //! bound is measured from then, on this machine's clock alone. [`store`] has the invariants.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::task::coop::consume_budget;
@@ -82,7 +83,7 @@ impl Drop for NearCacheInner {
 
 impl Drop for RegisteredComputation<'_> {
     fn drop(&mut self) {
-        self.cache.lock_computations().remove(self.key);
+        self.cache.0.computations.lock().remove(self.key);
     }
 }
 
@@ -212,16 +213,12 @@ impl NearCache {
 
     /// Fails with a channel to wait on, if another caller computes the key.
     fn begin_computation<'a>(&'a self, key: &'a [u8]) -> Result<RegisteredComputation<'a>, watch::Receiver<()>> {
-        let mut computations = self.lock_computations();
+        let mut computations = self.0.computations.lock();
         if let Some(done) = computations.get(key) {
             return Err(done.clone());
         }
         let (_done, registration) = watch::channel(());
         computations.insert(key.to_vec(), registration);
         Ok(RegisteredComputation { cache: self, key, _done })
-    }
-
-    fn lock_computations(&self) -> MutexGuard<'_, HashMap<Vec<u8>, watch::Receiver<()>>> {
-        self.0.computations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

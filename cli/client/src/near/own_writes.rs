@@ -1,6 +1,8 @@
 //! Tells the near caches of a client and its clones about their writes.
 
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::RwLock;
 
 use super::store::NearStore;
 
@@ -16,7 +18,7 @@ pub(crate) struct OwnWrite<'a> {
 
 impl NearCacheRegistry {
     pub(super) fn register(&self, store: &Arc<NearStore>) {
-        let mut stores = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut stores = self.0.write();
         stores.retain(|store| 0 < store.strong_count());
         stores.push(Arc::downgrade(store));
     }
@@ -29,7 +31,7 @@ impl NearCacheRegistry {
 
 impl Drop for OwnWrite<'_> {
     fn drop(&mut self) {
-        let stores = self.registry.0.read().unwrap_or_else(PoisonError::into_inner);
+        let stores = self.registry.0.read();
         stores.iter().filter_map(Weak::upgrade).for_each(|store| store.end_own_write(self.keys));
     }
 }

@@ -10,10 +10,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::sync::{Notify, watch};
@@ -152,14 +152,6 @@ impl NearStore {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, NearState> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, NearState> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn confirms(&self, state: &NearState, now: Moment) -> bool {
         #[cfg(feature = "mutants")]
         if self.ignores_confirmations.load(Ordering::Relaxed) {
@@ -170,12 +162,12 @@ impl NearStore {
     }
 
     pub(super) fn is_confirmed(&self, now: Moment) -> bool {
-        self.confirms(&self.read(), now)
+        self.confirms(&self.state.read(), now)
     }
 
     /// Returns the entry of `key`, if it may be served to a read that had begun by `now`.
     pub(super) fn look_up(&self, key: &[u8], now: Moment) -> Option<NearEntry> {
-        let state = self.read();
+        let state = self.state.read();
         let entry =
             state.entries.get(key).filter(|it| self.confirms(&state, now) && it.outlives(now, Duration::ZERO))?;
         self.hits.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +192,7 @@ impl NearStore {
     }
 
     pub(super) fn begin_fetch<'a>(&'a self, key: &'a [u8]) -> FetchRole<'a> {
-        let mut state = self.write();
+        let mut state = self.state.write();
         if let Some(done) = state.fetches.get(key) {
             return FetchRole::Follow(done.clone());
         }
@@ -212,12 +204,12 @@ impl NearStore {
     }
 
     pub(super) fn begin_poll(&self, sent: Moment) -> PollStart {
-        PollStart { sent, opaque_writes: self.read().opaque_writes }
+        PollStart { sent, opaque_writes: self.state.read().opaque_writes }
     }
 
     /// Applies a poll's response. `None`: any key may have changed.
     pub(super) fn confirm(&self, poll: PollStart, changed: Option<&[Vec<u8>]>) {
-        let mut state = self.write();
+        let mut state = self.state.write();
         if let Some(keys) = changed {
             state.invalidate(keys);
         } else {
@@ -229,12 +221,12 @@ impl NearStore {
     }
 
     pub(super) fn record_poll_error(&self, error: String) {
-        self.write().poll_error = Some(error);
+        self.state.write().poll_error = Some(error);
     }
 
     /// Takes note of a write of this client that has ended. `None`: its keys are unknown.
     pub(super) fn end_own_write(&self, keys: Option<&[Vec<u8>]>) {
-        let mut state = self.write();
+        let mut state = self.state.write();
         match keys {
             Some(keys) => state.invalidate(keys),
             None => state.opaque_writes += 1,
@@ -242,7 +234,7 @@ impl NearStore {
     }
 
     pub(super) fn stats(&self) -> NearCacheStats {
-        let state = self.read();
+        let state = self.state.read();
         NearCacheStats {
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
@@ -266,7 +258,7 @@ impl NearState {
 
 impl Drop for RegisteredFetch<'_> {
     fn drop(&mut self) {
-        let mut state = self.store.write();
+        let mut state = self.store.state.write();
         if state.fetches.get(self.key).is_some_and(|it| it.same_channel(&self.done.subscribe()))
             && let Some((key, _)) = state.fetches.remove_entry(self.key)
             && let Some(entry) = self.result.take()

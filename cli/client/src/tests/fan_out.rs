@@ -173,7 +173,7 @@ fn counting_responder(requests: &Arc<Mutex<Vec<usize>>>) -> BatchResponder {
     let (requests, responses) = (Arc::clone(requests), echo_responder(1));
     Box::new(move |body| {
         let items = body["keys64"].as_array().or_else(|| body["ops"].as_array()).expect("items");
-        requests.lock().expect("no panic").push(items.len());
+        requests.lock().push(items.len());
         responses(body)
     })
 }
@@ -185,7 +185,7 @@ async fn large_batches_are_split_by_the_item_limit() {
     let keys: Vec<_> = std::iter::repeat_n(LOW.as_bytes().to_vec(), 2_001).collect();
     let many = client.mget(&keys, Consistency::Linearizable).await.expect("an answer");
     assert_eq!(many.results.len(), 2_001);
-    assert_eq!(std::mem::take(&mut *sent.lock().expect("no panic")), [1_000, 1_000, 1]);
+    assert_eq!(std::mem::take(&mut *sent.lock()), [1_000, 1_000, 1]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ async fn scripted_node(responses: Vec<&'static str>) -> (MockHttpNode, Arc<Mutex
     let (listener, requests) = (TcpListener::bind("127.0.0.1:0").await.expect("a free port"), Arc::clone(&seen));
     let node = spawn_mock_node_on(listener, move |request| {
         let words = request.split([' ', '?', '&', '\r']).filter(|it| it.starts_with("sequence=") || it.len() == 32);
-        let mut requests = requests.lock().expect("no panic");
+        let mut requests = requests.lock();
         requests.push(words.collect::<Vec<_>>().join(" "));
         responses[requests.len() - 1].to_owned()
     });
@@ -26,7 +26,7 @@ async fn unanswered_write_is_repeated_with_its_key_and_the_next_has_a_higher_seq
     for _ in 0..2 {
         put_test_key(&client).await.expect("an attempt is answered");
     }
-    let seen = seen.lock().expect("no panic");
+    let seen = seen.lock();
     let key = seen[0].strip_prefix("sequence=1 ").expect("it has a key");
     assert_eq!(*seen, [1, 1, 1, 1, 2].map(|sequence| format!("sequence={sequence} {key}")));
 }
@@ -36,7 +36,7 @@ async fn refusal_of_a_repeat_leaves_the_outcome_unknown() {
     for (status, code) in [("403 x", "forbidden"), ("507 x", "idempotency-full"), ("400 x", "unknown-parameter")] {
         let (node, seen) = scripted_node(vec![SILENCE, problem_response(status, code, "not_applied")]).await;
         let error = put_test_key(&test_client(&[&node.endpoint])).await.expect_err("no attempt is answered");
-        assert_eq!((error.outcome(), seen.lock().expect("no panic").len()), (Outcome::Unknown, 2), "{code}");
+        assert_eq!((error.outcome(), seen.lock().len()), (Outcome::Unknown, 2), "{code}");
     }
 }
 
@@ -47,6 +47,6 @@ async fn cluster_that_refuses_keys_gets_each_write_once_and_without() {
         let client = test_client(&[&node.endpoint]);
         put_test_key(&client).await.expect("it is taken without a key");
         assert_eq!(put_test_key(&client).await.expect_err("no answer").outcome(), Outcome::Unknown);
-        assert_eq!(seen.lock().expect("no panic")[1..], ["", ""]);
+        assert_eq!(seen.lock()[1..], ["", ""]);
     }
 }

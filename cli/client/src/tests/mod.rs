@@ -1,9 +1,10 @@
 //! Tests of the client against mock nodes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -65,7 +66,7 @@ fn spawn_mock_node_on(listener: TcpListener, response: impl Fn(&str) -> String +
             count.fetch_add(1, Ordering::Relaxed);
             // Or the client's next write could race with the close, on this connection.
             let response = response(&request).replacen("\r\n", "\r\nconnection: close\r\n", 1);
-            *seen.lock().expect("no panic") = request;
+            *seen.lock() = request;
             stream.write_all(response.as_bytes()).await.expect("it listens");
         }
     };
@@ -93,7 +94,7 @@ async fn read_http_request(stream: &mut TcpStream) -> String {
 impl MockHttpNode {
     /// Returns the last request, as it came.
     fn last_request(&self) -> String {
-        self.last.lock().expect("no panic").clone()
+        self.last.lock().clone()
     }
 }
 

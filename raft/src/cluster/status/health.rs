@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
@@ -68,7 +68,7 @@ impl ImportEvictionTracker {
 
 impl Drop for RunningImportGuard {
     fn drop(&mut self) {
-        let mut imports = self.0.lock_imports();
+        let mut imports = self.0.imports.lock();
         imports.running -= 1;
         imports.ended = Some(Instant::now());
     }
@@ -77,7 +77,7 @@ impl Drop for RunningImportGuard {
 impl StatusMonitor {
     pub(crate) fn begin_import(self: &Arc<Self>) -> RunningImportGuard {
         self.evicted_by_imports();
-        self.lock_imports().running += 1;
+        self.imports.lock().running += 1;
         RunningImportGuard(Arc::clone(self))
     }
 
@@ -136,12 +136,8 @@ impl StatusMonitor {
 
     pub(super) fn evicted_by_imports(&self) -> u64 {
         // Locked first, so that counts are taken in in the order in which they were read.
-        let mut imports = self.lock_imports();
+        let mut imports = self.imports.lock();
         imports.tally_evictions_during_import(self.replicas.all().iter().map(|shard| shard.stats().evicted).sum())
-    }
-
-    fn lock_imports(&self) -> MutexGuard<'_, ImportEvictionTracker> {
-        self.imports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

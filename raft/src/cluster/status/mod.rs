@@ -2,8 +2,9 @@
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_state::entry::membership::PeerAndHttpAddresses;

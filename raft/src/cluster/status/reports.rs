@@ -2,9 +2,9 @@
 //! exchange of each second. The last report is kept, with its age.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
@@ -42,7 +42,7 @@ impl PeerReports {
     pub(crate) fn record_report(&self, node: NodeId, exchange: &PeerStatusMessage) {
         let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
         let (received_at, replicas, health) = (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
-        let mut latest = self.lock();
+        let mut latest = self.latest.lock();
         let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
         let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
         let report =
@@ -57,14 +57,14 @@ impl PeerReports {
 
     /// Returns the health of the peers that have reported it lately.
     pub(super) fn recent_health(&self) -> BTreeMap<NodeId, NodeHealthReport> {
-        let latest = self.lock();
+        let latest = self.latest.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
         fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect()
     }
 
     /// Returns the peer that has most recently reported leading a group.
     pub(crate) fn latest_leader(&self, group: GroupId) -> Option<NodeId> {
-        let latest = self.lock();
+        let latest = self.latest.lock();
         let leads =
             |report: &ReceivedPeerReport| report.replicas.iter().any(|it| it.group == group && it.is_confirmed_leader);
         latest.iter().filter(|(_, it)| leads(it)).max_by_key(|(_, it)| it.received_at).map(|(node, _)| *node)
@@ -72,11 +72,7 @@ impl PeerReports {
 
     #[cfg(test)]
     pub(crate) fn has_report_from(&self, node: NodeId) -> bool {
-        self.lock().contains_key(&node)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, ReceivedPeerReport>> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock().contains_key(&node)
     }
 }
 
@@ -119,7 +115,7 @@ impl StatusMonitor {
         // A report from before the connection may be that of an earlier process.
         let age_max = peer.connected_for().filter(|_| peer.supports_health_reports())?;
         let age_max = age_max.min(limits::PEER_SILENCE_MAX);
-        match self.peer_reports.lock().get(&peer.node_id()) {
+        match self.peer_reports.latest.lock().get(&peer.node_id()) {
             Some(report) if report.received_at.elapsed() <= age_max => report.health.as_ref()?.unready.clone(),
             Some(_) | None => Some("it has not reported its state yet".into()),
         }
@@ -131,7 +127,7 @@ impl StatusMonitor {
         if node == self.ctx.node_id() {
             return self.why_not_ready().is_none();
         }
-        self.peer_reports.lock().get(&node).is_some_and(|report| {
+        self.peer_reports.latest.lock().get(&node).is_some_and(|report| {
             report.replicas.iter().any(|it| it.group.shard == ShardId::META && Some(meta_index) <= it.applied)
                 && report.health.as_ref().is_none_or(|health| health.unready.is_none())
         })
@@ -148,7 +144,7 @@ impl StatusMonitor {
             }
             let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected);
             let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), UP_SILENCE_MAX);
-            let reports = self.peer_reports.lock();
+            let reports = self.peer_reports.latest.lock();
             let report = reports.get(&node);
             let is_serving = is_up && report.and_then(|it| it.health.as_ref()?.redis_address.as_ref()).is_some();
             RedisNode {
@@ -251,7 +247,7 @@ impl StatusMonitor {
     fn peer_report(&self, node: NodeId, heard_ms_ago: Option<u64>) -> NodeReport {
         let announced = self.ctx.transport().peer(node).as_ref().and_then(PeerHandle::announcement);
         let (zone, build) = announced.map(|it| (it.zone, it.build)).unwrap_or_default();
-        let report = self.peer_reports.lock().get(&node).cloned();
+        let report = self.peer_reports.latest.lock().get(&node).cloned();
         NodeReport {
             node,
             zone,

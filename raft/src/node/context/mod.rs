@@ -1,10 +1,11 @@
 //! What all parts of a node share: configuration, I/O, the data directory, the transport, the
 //! routing table and the background tasks. Every part holds a [`NodeContext`]; it knows none of them.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -113,11 +114,11 @@ impl NodeContext {
     pub(crate) fn record_memory_refusal(&self, state_bytes: u64) {
         let policy = self.routing_table().cluster_map().eviction_policy();
         let refusal = LastOutOfMemoryRefusal { at: Instant::now(), state_bytes, policy };
-        *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
+        *self.memory_refusal.lock() = Some(refusal);
     }
 
     pub(crate) fn last_memory_refusal(&self) -> Option<LastOutOfMemoryRefusal> {
-        *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.memory_refusal.lock()
     }
 
     pub(crate) fn own_addresses(&self) -> PeerAndHttpAddresses {

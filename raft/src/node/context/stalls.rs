@@ -3,9 +3,9 @@
 //! The requests that it held then have had no chance to reach a majority, so their deadlines are extended. Otherwise
 //! they would all fail at the moment when they could be served.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A gap between two heartbeats that is this much longer than their interval is a stall.
@@ -35,7 +35,7 @@ impl StallDetector {
 
     /// Notes that the process runs, and returns when its last stall ended. Called at least once per heartbeat.
     pub(crate) fn observe(&self) -> Option<Instant> {
-        let (mut state, now) = (self.state.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let late = state.running_at.replace(now).map_or(Duration::ZERO, |before| now - (before + self.heartbeat));
         if PAUSE_MIN < late {
             state.pause_ended_at = Some(now);
@@ -49,7 +49,7 @@ impl StallDetector {
     /// Whether a request that is read now may have lain in its socket during a pause.
     pub(crate) fn has_just_paused(&self) -> bool {
         self.observe();
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         state.pause_ended_at.is_some_and(|at| at.elapsed() < RECOVERY)
     }
 

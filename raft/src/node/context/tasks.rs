@@ -1,7 +1,8 @@
 //! Background tasks and fatal errors.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::sys::runtime::{self, Task, watch};
 
@@ -18,19 +19,19 @@ impl BackgroundTasks {
     /// Keeps `task` until the node stops.
     pub(crate) fn add(&self, task: Task<()>) {
         self.reap_finished();
-        self.lock_running().push(task);
+        self.running.lock().push(task);
     }
 
     /// Drops finished tasks, and fails the node if one has panicked.
     pub(crate) fn reap_finished(&self) {
-        let mut running = self.lock_running();
+        let mut running = self.running.lock();
         if let Some(why) = runtime::reap_tasks_returning_panic(&mut running) {
             self.signal_fatal_node_error(format!("a background task has exited: {why}"));
         }
     }
 
     pub(crate) fn abort_all(&self) {
-        self.lock_running().drain(..).for_each(|task| task.abort());
+        self.running.lock().drain(..).for_each(|task| task.abort());
     }
 
     pub(crate) fn set_stopping(&self) {
@@ -67,9 +68,5 @@ impl BackgroundTasks {
 
     pub(crate) fn watch_failure(&self) -> watch::LatestValueReceiver<Option<String>> {
         self.failure.subscribe()
-    }
-
-    fn lock_running(&self) -> MutexGuard<'_, Vec<Task<()>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,10 +15,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ReleaseVersion, WalSequence};
 
@@ -196,7 +197,7 @@ fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartEr
 impl DataDirectory {
     /// Returns the cluster and node id, if any.
     pub(crate) fn member(&self) -> Option<ClusterAndNodeId> {
-        self.lock_identity().member()
+        self.identity.lock().member()
     }
 
     /// Returns the node's id, or 0 while it belongs to no cluster.
@@ -205,11 +206,11 @@ impl DataDirectory {
     }
 
     pub(crate) fn current_boot(&self) -> BootNumber {
-        self.lock_identity().current_boot()
+        self.identity.lock().current_boot()
     }
 
     pub(crate) fn current_claim(&self) -> Option<BootstrapClaim> {
-        self.lock_identity().current_claim().cloned()
+        self.identity.lock().current_claim().cloned()
     }
 
     /// Takes a claim, durably. Peers remembered under a released claim are forgotten first: their
@@ -220,7 +221,7 @@ impl DataDirectory {
     ) -> Result<BootstrapClaimOutcome, BootstrapClaimError> {
         let claiming = self.run_disk_write(move |directory| {
             if directory.current_claim().is_none() {
-                directory.lock_peer_history().forget_all();
+                directory.peer_history.lock().forget_all();
                 directory.write_peer_history_file()?;
             }
             directory.change_identity(|identity| identity.accept_claim(&claim))
@@ -244,13 +245,13 @@ impl DataDirectory {
 
     /// Whether an earlier release can still read it, and the operator wants to keep it so.
     pub(crate) fn is_holding_upgrade(&self) -> bool {
-        let identity = self.lock_identity();
+        let identity = self.identity.lock();
         self.holds_upgrade && identity.member().is_some() && identity.required_release() < build_release()
     }
 
     /// Returns the longest lease that a leader may hold from this or an earlier start.
     pub(crate) fn longest_lease(&self) -> Duration {
-        self.lock_identity().longest_lease()
+        self.identity.lock().longest_lease()
     }
 
     /// Forgets earlier starts' leases once they have expired. A full disk only delays that.
@@ -278,7 +279,7 @@ impl DataDirectory {
 
     pub(crate) fn handshake_info(&self) -> HandshakeInfo {
         let suffix = if self.is_holding_upgrade() { HELD_UPGRADE_SUFFIX } else { "" };
-        let identity = self.lock_identity();
+        let identity = self.identity.lock();
         HandshakeInfo {
             member: identity.member(),
             directory: identity.directory_id(),
@@ -295,7 +296,7 @@ impl DataDirectory {
 
     /// Checks a peer's handshake, and remembers the peer if it passes.
     pub(crate) fn accept_handshake(&self, presented: &HandshakeInfo) -> Result<(), ConnectionRefusal> {
-        let mut memory = self.lock_peer_history();
+        let mut memory = self.peer_history.lock();
         memory.check_handshake(presented)?;
         memory.record_handshake(presented);
         Ok(())
@@ -309,7 +310,7 @@ impl DataDirectory {
 
     /// Leaves out the parts about the disk and the replicas.
     pub(crate) fn build_status_exchange(&self) -> PeerStatusMessage {
-        let identity = self.lock_identity();
+        let identity = self.identity.lock();
         PeerStatusMessage {
             hash: identity.boots().chain_hash(),
             boot: identity.boots().last_boot(),
@@ -325,16 +326,16 @@ impl DataDirectory {
         node: NodeId,
         exchange: &PeerStatusMessage,
     ) -> Result<(), ConnectionRefusal> {
-        self.lock_peer_history().verify_and_record_peer_status(node, exchange)
+        self.peer_history.lock().verify_and_record_peer_status(node, exchange)
     }
 
     /// Remembers that a peer lost entries that it had acknowledged.
     pub(crate) fn mark_peer_lost_data(&self, node: NodeId) {
-        self.lock_peer_history().mark_lost_data(node);
+        self.peer_history.lock().mark_lost_data(node);
     }
 
     pub(crate) fn forget_departed_peers(&self, has_left: impl Fn(NodeId) -> bool) {
-        self.lock_peer_history().forget_departed(has_left);
+        self.peer_history.lock().forget_departed(has_left);
     }
 
     /// Saves the peer history each second, until that fails. A full disk is no failure: the old file is intact, and the
@@ -356,10 +357,10 @@ impl DataDirectory {
     }
 
     fn write_peer_history_file(&self) -> io::Result<()> {
-        let Some(bytes) = self.lock_peer_history().take_unsaved() else { return Ok(()) };
+        let Some(bytes) = self.peer_history.lock().take_unsaved() else { return Ok(()) };
         let saved = peer_history::write_peers_file(&*self.disk, &self.path, &bytes);
         if saved.is_err() {
-            self.lock_peer_history().mark_unsaved();
+            self.peer_history.lock().mark_unsaved();
         }
         saved
     }
@@ -392,20 +393,12 @@ impl DataDirectory {
 
     /// Changes the identity. The change becomes visible once it is durable.
     fn change_identity<T, E>(&self, change: impl FnOnce(&mut DataDirIdentityFile) -> Result<T, E>) -> Result<T, E> {
-        let mut identity = self.lock_identity().clone();
+        let mut identity = self.identity.lock().clone();
         let changed = change(&mut identity)?;
-        let mut current = self.lock_identity();
+        let mut current = self.identity.lock();
         self.node.store(node_id_or_zero(&identity), Ordering::Release);
         *current = identity;
         Ok(changed)
-    }
-
-    fn lock_identity(&self) -> MutexGuard<'_, DataDirIdentityFile> {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_peer_history(&self) -> MutexGuard<'_, PersistedPeerBoots> {
-        self.peer_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,10 +16,11 @@
 //! differ.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
@@ -87,21 +88,17 @@ impl LeaderBalancer {
 
     /// Records a peer's eligibility and the transfers that it knows of.
     pub(crate) fn record_peer_status(&self, node: NodeId, standing: LeaderEligibility, moves: &[LeaderTransferRecord]) {
-        let mut known = self.lock_state();
+        let mut known = self.state.lock();
         known.eligibility.insert(node, standing);
         known.transfers.merge_from_peer(moves, Instant::now());
     }
 
     pub(crate) fn is_peer_disk_full(&self, node: NodeId) -> bool {
-        self.lock_state().eligibility.get(&node) == Some(&LeaderEligibility::DiskFull)
+        self.state.lock().eligibility.get(&node) == Some(&LeaderEligibility::DiskFull)
     }
 
     pub(crate) fn transfers_to_report(&self) -> Vec<LeaderTransferRecord> {
-        self.lock_state().transfers.prune_and_report(Instant::now())
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, LeaderBalancerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().transfers.prune_and_report(Instant::now())
     }
 
     /// Whether this node can be asked to lead.
@@ -203,7 +200,7 @@ impl LeaderBalancer {
         let term = shard.leadership().term;
         let done = shard.transfer_leadership(to, deadline).await;
         if matches!(done, Ok(()) | Err(LocalLeaderTransferError::TimedOut { .. })) {
-            self.lock_state().transfers.record((shard.group(), to), term, cause, Instant::now());
+            self.state.lock().transfers.record((shard.group(), to), term, cause, Instant::now());
             self.ctx.transport().trigger_status_exchange();
         }
         done
@@ -230,7 +227,7 @@ impl LeaderBalancer {
 
     fn balancing_view(&self) -> LeaderBalancerInput {
         let now = Instant::now();
-        let mut known = self.lock_state();
+        let mut known = self.state.lock();
         let nodes = self.ctx.transport().peers().into_iter().filter_map(|peer| {
             let eligibility = known.eligibility.get(&peer.node_id()).copied().unwrap_or_default();
             Some((peer.node_id(), LeaderBalancerNodeInput { eligibility, connected_for: peer.connected_for()? }))

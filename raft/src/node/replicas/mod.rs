@@ -8,11 +8,12 @@
 //! opens, the node ends: only then do a service manager and an operator notice.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
 use steadfast_state::commands::key::cursors::{ScanCursors, ShardScanCursors};
@@ -149,11 +150,11 @@ impl LocalReplicas {
 
     /// Returns the shards whose replicas should be here and are not open.
     pub(crate) fn unopened_shards(&self) -> Vec<ShardId> {
-        self.lock_unopened().keys().copied().collect()
+        self.absent.lock().keys().copied().collect()
     }
 
     pub(crate) fn why_unopened(&self, shard: ShardId) -> Option<String> {
-        self.lock_unopened().get(&shard).cloned()
+        self.absent.lock().get(&shard).cloned()
     }
 
     /// Says why this node has no map to route by.
@@ -189,7 +190,7 @@ impl LocalReplicas {
     }
 
     pub(crate) fn observe_clock(&self, node: NodeId, wall_ms: u64) {
-        let mut samples = self.clock_samples.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.clock_samples.lock();
         samples.observe(node, wall_ms, self.ctx.io.clock.boottime());
     }
 
@@ -252,17 +253,17 @@ impl LocalReplicas {
                 Err(error) => {
                     let what = format!("cannot be opened: {error}");
                     self.fail_node(group.shard, &what);
-                    self.lock_unopened().insert(group.shard, what);
+                    self.absent.lock().insert(group.shard, what);
                     return None;
                 }
             };
             tracing::warn!(%group, %why, "the replica cannot be opened yet");
             let note = format!("cannot be opened yet: {why}; check the disk; retrying");
-            self.lock_unopened().insert(group.shard, note);
+            self.absent.lock().insert(group.shard, note);
             if group.shard == ShardId::META {
                 tokio::time::sleep(pause).await;
             } else if tokio::time::timeout(pause, self.ctx.wait_until_unlisted(group, me)).await.is_ok() {
-                self.lock_unopened().remove(&group.shard);
+                self.absent.lock().remove(&group.shard);
                 return None;
             }
             pause = (2 * pause).min(REOPEN_BACKOFF_MAX);
@@ -284,17 +285,13 @@ impl LocalReplicas {
     }
 
     pub(crate) async fn close_for_rebuild(&self, shard: &Shard) {
-        self.lock_unopened().insert(shard.group().shard, "differed from the majority, and is being rebuilt".into());
+        self.absent.lock().insert(shard.group().shard, "differed from the majority, and is being rebuilt".into());
         self.close(shard).await;
-    }
-
-    fn lock_unopened(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
-        self.absent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn insert(&self, shard: &Shard) {
         let id = shard.group().shard;
-        self.lock_unopened().remove(&id);
+        self.absent.lock().remove(&id);
         self.set_replica(id, Some(shard));
     }
 
@@ -373,7 +370,7 @@ impl LocalReplicas {
             RecoveredShardState::SnapshotMissing => {
                 tracing::error!(%group, "no snapshot is readable and the earlier log is gone");
                 let why = "its snapshots cannot be read; one is being fetched from a peer";
-                self.lock_unopened().insert(group.shard, why.into());
+                self.absent.lock().insert(group.shard, why.into());
                 return Ok(None);
             }
         };

@@ -12,8 +12,8 @@
 //! 2. The chunks never exceed the bound. Readers get copies, so they neither hold history back nor delay apply.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::LogPosition;
 use steadfast_state::keyspace::event::KeyEvent;
@@ -57,7 +57,7 @@ impl ShardEventHistory {
     }
 
     pub(crate) fn append_entry_events(&self, index: u64, events: &[KeyEvent]) {
-        let mut ring = self.lock_ring();
+        let mut ring = self.ring.lock();
         let mut cursor = WatchEventCursor { index, offset: 0 };
         // A page takes whole chunks, and must fit into a frame.
         let has_long_keys = events.iter().any(|event| limits::KEY_BYTES_MAX < event.key.as_bytes().len());
@@ -76,7 +76,7 @@ impl ShardEventHistory {
 
     /// Appends an unfiltered page that another node read from this history's end.
     pub(crate) fn append_page(&self, page: &WatchEventPage) {
-        let mut ring = self.lock_ring();
+        let mut ring = self.ring.lock();
         if ring.end < page.start {
             *ring = WatchEventRing::new(page.start, ring.bytes_max);
         }
@@ -94,17 +94,17 @@ impl ShardEventHistory {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.lock_ring().bytes
+        self.ring.lock().bytes
     }
 
     /// Returns the cursor after the newest event.
     pub(crate) fn end_cursor(&self) -> WatchEventCursor {
-        self.lock_ring().end
+        self.ring.lock().end
     }
 
     /// Returns the next events of keys with this prefix, in any database. If those at `from` are gone, the page starts later.
     pub(crate) fn read_page(&self, from: WatchEventCursor, prefix: &[u8]) -> WatchEventPage {
-        let ring = self.lock_ring();
+        let ring = self.ring.lock();
         let start = from.max(ring.start);
         let (mut records, mut scanned, mut end) = (Vec::new(), 0, start.max(ring.end));
         let first = ring.chunks.partition_point(|chunk| chunk.end <= start);
@@ -133,10 +133,6 @@ impl ShardEventHistory {
             }
             grown.await;
         }
-    }
-
-    fn lock_ring(&self) -> MutexGuard<'_, WatchEventRing> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

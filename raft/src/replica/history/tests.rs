@@ -33,7 +33,7 @@ fn watch_history_returns_every_event_or_reports_a_gap() {
             mirror.append_page(&WatchEventPage::decode(history.read_page(mirror.end_cursor(), b"").encode()).unwrap());
         }
         for source in [&history, &mirror] {
-            let held: usize = source.lock_ring().chunks.iter().map(|it| it.records.len()).sum();
+            let held: usize = source.ring.lock().chunks.iter().map(|it| it.records.len()).sum();
             assert!(held <= bytes_max);
             let from = WatchEventCursor { index: random.random_range(0..=index), offset: 7 };
             let mut page = source.read_page(from, b"1/");

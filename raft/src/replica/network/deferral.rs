@@ -17,8 +17,9 @@
 //!   follower that fails delays a client by at most two periods.
 //! - The [preferred candidate](crate::replica::election::campaign) is never spare, so it can win at once.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ impl ReplicationDeferral {
     /// Takes note of the voters, before `leader` proposes an entry.
     pub(crate) fn set_voters(&self, leader: NodeId, voter_sets: Vec<Vec<NodeId>>, pacer: &ProposalPacer) {
         let only_set = <[_; 1]>::try_from(voter_sets).ok().filter(|[voters]| voters.contains(&leader));
-        *self.lock() = only_set.map(|[mut nodes]| {
+        *self.0.lock() = only_set.map(|[mut nodes]| {
             let count = nodes.len() / 2;
             nodes.sort_unstable_by_key(|node| (*node <= leader, *node));
             nodes.truncate(count);
@@ -53,7 +54,7 @@ impl ReplicationDeferral {
 
     /// Returns until when followers need not learn of further commits.
     pub(super) fn defer_commits_until(&self) -> Option<Instant> {
-        self.lock().as_ref()?.pacer.period_end_if_busy(limits::SPARE_FOLLOWER_PERIOD)
+        self.0.lock().as_ref()?.pacer.period_end_if_busy(limits::SPARE_FOLLOWER_PERIOD)
     }
 
     /// Returns until when `follower` needs no further entries, if it is spare.
@@ -63,7 +64,7 @@ impl ReplicationDeferral {
         vote: Vote,
         acks: &FollowerAckTimes,
     ) -> Option<Instant> {
-        let required = self.lock();
+        let required = self.0.lock();
         let RequiredFollowers { nodes, pacer } = required.as_ref().filter(|it| !it.nodes.contains(&follower.node()))?;
         let until = pacer.period_end_if_busy(limits::SPARE_FOLLOWER_PERIOD)?;
         let own = acks.of_node(follower.node(), vote)?;
@@ -73,9 +74,5 @@ impl ReplicationDeferral {
             })
         };
         nodes.iter().all(keeps_up).then_some(until)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<RequiredFollowers>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

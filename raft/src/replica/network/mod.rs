@@ -15,8 +15,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,7 @@ use openraft::raft::{
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, Raft};
+use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
 use steadfast_codec::{CustomFieldCodec, DecodeError};
 use tokio::time::Instant;
@@ -446,7 +447,7 @@ impl FollowerAckTimes {
 
     /// Records that `by` acknowledged a message sent after `before`.
     fn record_ack(&self, by: ReplicaId, vote: Vote, before: SequenceNumberedInstant) {
-        let (latency, mut acks) = (before.at.elapsed(), self.lock());
+        let (latency, mut acks) = (before.at.elapsed(), self.newest_acks.lock());
         let ack = acks.entry(by).or_insert(FollowerAck { vote, sent: before, latency });
         (ack.vote, ack.sent) = (vote, before).max((ack.vote, ack.sent));
         ack.latency = (7 * ack.latency + latency) / 8;
@@ -454,18 +455,14 @@ impl FollowerAckTimes {
 
     /// Returns a moment before the newest message acknowledged by `by` was sent, if it carried `vote`.
     pub(crate) fn newest_ack(&self, by: ReplicaId, vote: Vote) -> Option<SequenceNumberedInstant> {
-        self.lock().get(&by).filter(|ack| ack.vote == vote).map(|ack| ack.sent)
+        self.newest_acks.lock().get(&by).filter(|ack| ack.vote == vote).map(|ack| ack.sent)
     }
 
     fn of_node(&self, node: NodeId, vote: Vote) -> Option<FollowerAck> {
-        let acks = self.lock();
+        let acks = self.newest_acks.lock();
         acks.iter()
             .filter(|(by, ack)| by.node() == node && ack.vote == vote)
             .map(|(_, ack)| *ack)
             .max_by_key(|it| it.sent)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, FollowerAck>> {
-        self.newest_acks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

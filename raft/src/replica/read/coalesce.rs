@@ -6,8 +6,9 @@
 //! A request is a reference to the round that it has joined, so it allocates nothing, and only the first of a round
 //! wakes the responder.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use tokio::sync::Notify;
 
@@ -61,7 +62,7 @@ impl<T: Clone> CoalescingQueue<T> {
     }
 
     fn join_next_round(&self) -> Result<Arc<Round<T>>, CoalescingError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match &state.next {
             _ if state.is_closed => Err(CoalescingError::Closed),
             Some(next) if limits::READS_WAITING_MAX <= next.count() => Err(CoalescingError::Overloaded),
@@ -87,23 +88,19 @@ impl<T: Clone> CoalescingQueue<T> {
     }
 
     pub(crate) fn try_next_batch(&self) -> Option<CoalescedRequests<T>> {
-        self.lock().next.take().filter(|batch| 0 < batch.count())
+        self.state.lock().next.take().filter(|batch| 0 < batch.count())
     }
 
     /// Wakes the responder again, if requests wait that it has passed over.
     pub(crate) fn wake_if_waiting(&self) {
-        if self.lock().next.is_some() {
+        if self.state.lock().next.is_some() {
             self.wake.notify_one();
         }
     }
 
     /// Fails the requests that wait, and all later ones.
     pub(crate) fn close(&self) {
-        *self.lock() = QueueState { next: None, is_closed: true };
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.state.lock() = QueueState { next: None, is_closed: true };
     }
 }
 

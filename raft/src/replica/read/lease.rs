@@ -28,10 +28,11 @@
 //! Where the lease cannot be established, the read falls back to a full quorum check. Drift beyond 2 and hidden pauses
 //! go undetected.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::LinearizerOption;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::mutant::Mutant;
@@ -65,7 +66,7 @@ impl SuspendDetector {
     /// Returns an instant since which the machine has not been suspended.
     pub(crate) fn awake_since(&self) -> Instant {
         let suspended = total_suspended_time(&*self.clock);
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if SUSPEND_TOLERANCE < seen.suspended.abs_diff(suspended) {
             *seen = SuspendMeasurement { suspended, at: Instant::now() };
         }

@@ -19,9 +19,10 @@
 //! less often, so that it knows its age if reads begin after a partition or loss of quorum. Before its first
 //! confirmation it has no age and serves nothing, so until then it refreshes at the active rate.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Revision;
 use tokio::sync::Notify;
@@ -94,12 +95,12 @@ impl StalenessTracker {
 
     fn record_stale_read(&self) {
         let until = Instant::now() + ACTIVE_PERIOD;
-        *self.active_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        *self.active_until.lock() = Some(until);
         self.wanted.notify_one();
     }
 
     fn has_recent_stale_reads(&self) -> bool {
-        let until = *self.active_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = *self.active_until.lock();
         until.is_some_and(|until| Instant::now() < until)
     }
 

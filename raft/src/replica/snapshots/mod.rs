@@ -17,10 +17,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::storage::Snapshot;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -126,7 +127,7 @@ impl ShardSnapshots {
 
     async fn write_and_prune(&self, mut content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
         if Mutant::SnapshotMissesLast.is_enabled()
-            && let Some(before) = lock(&self.mutant_previous_state).clone()
+            && let Some(before) = self.mutant_previous_state.lock().clone()
         {
             content.state = before;
         }
@@ -161,7 +162,7 @@ impl ShardSnapshots {
     /// Notes the state before the entry that is about to be applied, for the mutant whose snapshots
     /// lack that entry.
     pub(crate) fn mutant_save_previous_state(&self, state: ShardStateMachine) {
-        *lock(&self.mutant_previous_state) = Some(state);
+        *self.mutant_previous_state.lock() = Some(state);
     }
 
     /// Drops all but the verified snapshot at `newest` and the previous verified one. If there is no
@@ -250,22 +251,22 @@ impl ShardSnapshots {
 
     /// Marks a fully read snapshot of `bytes` bytes as verified.
     async fn mark_verified(&self, position: LogPosition, bytes: u64) -> io::Result<()> {
-        lock(&self.verified).insert(position);
+        self.verified.lock().insert(position);
         self.metrics.bytes.set(bytes.cast_signed());
         Ok(self.log.note_snapshot_index_and_size(Some(position), bytes).await?)
     }
 
     fn is_verified(&self, position: LogPosition) -> bool {
-        lock(&self.verified).contains(&position)
+        self.verified.lock().contains(&position)
     }
 
     /// Makes the snapshot at `position` the next that openraft gets.
     pub(crate) fn set_ready_for_raft(&self, position: LogPosition) {
-        *lock(&self.ready) = Some(position);
+        *self.ready.lock() = Some(position);
     }
 
     pub(crate) async fn take_ready_for_raft(&self) -> io::Result<Option<RaftSnapshot>> {
-        let Some(position) = lock(&self.ready).take() else { return Ok(None) };
+        let Some(position) = self.ready.lock().take() else { return Ok(None) };
         match self.open_at(position).await {
             Ok(data) => Ok(Some(to_raft_snapshot(data)?)),
             Err(error) => {
@@ -302,7 +303,7 @@ impl ShardSnapshots {
 
     pub(crate) async fn begin_receive(&self, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
         let (store, group) = (Arc::clone(&self.store), self.group);
-        lock(&self.verified).remove(&position);
+        self.verified.lock().remove(&position);
         self.run_blocking(move || {
             store.remove(group, position)?;
             store.create_writer(group, position)
@@ -390,7 +391,7 @@ impl ShardSnapshots {
     }
 
     async fn open_at(&self, position: LogPosition) -> Result<SnapshotData, SnapshotError> {
-        let known = lock(&self.cached_manifest).clone().filter(|known| known.position == position);
+        let known = self.cached_manifest.lock().clone().filter(|known| known.position == position);
         let manifest = match known {
             Some(manifest) => manifest,
             None => {
@@ -405,7 +406,7 @@ impl ShardSnapshots {
     }
 
     fn cache_manifest(&self, manifest: SnapshotManifest) {
-        *lock(&self.cached_manifest) = Some(manifest);
+        *self.cached_manifest.lock() = Some(manifest);
     }
 
     async fn list(&self) -> io::Result<Vec<LogPosition>> {
@@ -414,8 +415,8 @@ impl ShardSnapshots {
     }
 
     async fn remove(&self, position: LogPosition) -> io::Result<()> {
-        lock(&self.verified).remove(&position);
-        lock(&self.cached_manifest).take_if(|known| known.position == position);
+        self.verified.lock().remove(&position);
+        self.cached_manifest.lock().take_if(|known| known.position == position);
         let (store, group) = (Arc::clone(&self.store), self.group);
         self.run_blocking(move || store.remove(group, position)).await
     }
@@ -442,10 +443,6 @@ impl ShardSnapshots {
 fn to_raft_snapshot(data: SnapshotData) -> io::Result<RaftSnapshot> {
     let meta = snapshot_meta(data.manifest()).map_err(io::Error::other)?;
     Ok(Snapshot { meta, snapshot: data })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn load_and_verify(reader: &mut dyn SnapshotReader) -> Result<AppliedReplicaState, SnapshotError> {

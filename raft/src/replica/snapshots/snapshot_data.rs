@@ -1,9 +1,10 @@
 //! A published snapshot, as openraft hands it around.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::snapshot::{DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore};
 
@@ -47,7 +48,7 @@ impl SnapshotData {
         let Self { manifest, store, reader } = self.clone();
         let thread = self.store.io_thread_mode();
         let read = move || {
-            let mut opened = reader.opened.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut opened = reader.opened.lock();
             let reader = match &mut *opened {
                 Some(reader) => reader,
                 closed @ None => closed.insert(store.open_reader(manifest.group, manifest.position)?),
@@ -61,7 +62,7 @@ impl SnapshotData {
 impl Drop for LazySnapshotReader {
     /// Closes the snapshot off the runtime: openraft often drops the last clone.
     fn drop(&mut self) {
-        let opened = self.opened.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let opened = self.opened.get_mut();
         if let Some(opened) = opened.take() {
             self.thread.drop_in_background(opened);
         }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, poll, stream};
@@ -14,6 +14,7 @@ use openraft::RaftLogReader;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
+use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, ShardId};
 use tokio::time::{Instant, sleep};
 
@@ -179,7 +180,7 @@ fn agreeable_follower(heard: &HeartbeatArrivals) -> PeerRequestHandler {
         let response = if incoming.kind == PeerRequestKind::Append {
             let append = decode_request::<AppendEntriesRequest<OpenraftTypeConfig>>(incoming.body).unwrap().1;
             if append.entries.is_empty() && append.leader_commit == append.prev_log_id {
-                heard.lock().unwrap().push((Instant::now(), incoming.group));
+                heard.lock().push((Instant::now(), incoming.group));
             }
             encode_response(&AppendResponse::Success)
         } else {
@@ -217,13 +218,13 @@ async fn heartbeats_of_all_shards_arrive_together_and_keep_leaders() {
         let mut all: Vec<_> = shards.iter().map(Shard::group).collect();
         all.sort();
         sleep(TIMERS.heartbeat).await;
-        heard.lock().unwrap().clear();
+        heard.lock().clear();
         for _ in 0..50 {
             let before = Instant::now();
             shards.iter().for_each(Shard::trigger_heartbeats);
             sleep(TIMERS.heartbeat).await;
             // Each group's heartbeat arrives at once, with none skipped and none extra.
-            let mut beat = std::mem::take(&mut *heard.lock().unwrap());
+            let mut beat = std::mem::take(&mut *heard.lock());
             beat.sort_by_key(|&(_, group)| group);
             let groups: Vec<_> = beat.iter().map(|&(_, group)| group).collect();
             assert_eq!(groups, all);

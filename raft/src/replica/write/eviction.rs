@@ -15,9 +15,10 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId};
 use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy, NAMESPACE_READ_BYTES};
@@ -81,7 +82,7 @@ impl EvictionBudgetAndReadTracker {
         let bytes = self.replica.state_bytes();
         let in_force = self.replica.capacity.eviction_limit_if_half_full();
         let has_quotas = self.replica.read_content().state.namespaces().any_has_quota_eviction();
-        let mut reports = self.lock_reports();
+        let mut reports = self.reports.lock();
         reports.clear_budgets_if_new_term(term);
         let now = Instant::now();
         reports.budgets.retain(|_, (_, at)| now - *at < BUDGET_VALID_INTERVALS * limits::MEMORY_POLL_INTERVAL);
@@ -111,7 +112,7 @@ impl EvictionBudgetAndReadTracker {
     }
 
     pub(crate) fn record_namespace_hit(&self, index: usize, key: &[u8]) {
-        let reads = &mut self.lock_reports().namespace_reads;
+        let reads = &mut self.reports.lock().namespace_reads;
         if reads.len() < limits::READS_PER_ENTRY_MAX {
             reads.push((u8::try_from(index).expect("namespaces are few"), access_stats::key_hash(key)));
         }
@@ -122,7 +123,7 @@ impl EvictionBudgetAndReadTracker {
         if !self.is_tracking_reads() {
             return;
         }
-        let reads = &mut self.lock_reports().reads;
+        let reads = &mut self.reports.lock().reads;
         let room = limits::READS_PER_ENTRY_MAX.saturating_sub(reads.len());
         if 0 < room {
             reads.extend(keys().into_iter().take(room).map(access_stats::key_hash));
@@ -140,13 +141,9 @@ impl EvictionBudgetAndReadTracker {
         let is_over_quota =
             self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
         let bytes = self.replica.state_bytes();
-        let reports = self.lock_reports();
+        let reports = self.reports.lock();
         let has_reads = self.is_tracking_reads() && !reports.reads.is_empty() || !reports.namespace_reads.is_empty();
         is_over_quota || has_reads || reports.budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
-    }
-
-    fn lock_reports(&self) -> MutexGuard<'_, ReportedBudgetsAndKeyReads> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -176,7 +173,7 @@ impl Shard {
         let evicting = &self.inner.eviction;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);
         let term = self.leadership().term;
-        let mut reports = evicting.lock_reports();
+        let mut reports = evicting.reports.lock();
         reports.clear_budgets_if_new_term(term);
         reports.budgets.insert(node, (bytes_max, Instant::now()));
         evicting.has_remote_budget.store(true, Ordering::Relaxed);

@@ -29,11 +29,12 @@
 //!   from the clients being waited for.
 //! - Any waiter can end the round, so a cancelled one blocks no other.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -88,7 +89,7 @@ impl ProposalPacer {
 
     /// Counts commands that a shard took off its queue, to propose them or to drop them.
     pub(crate) fn record_dequeued(&self, commands: usize) {
-        let _round = self.lock_round();
+        let _round = self.0.round.lock();
         // They may also be counted as expected, if a reply went out since the last round.
         self.0.expected.store(self.0.expected.load(SeqCst).saturating_sub(commands), SeqCst);
         self.0.queued.fetch_sub(commands, SeqCst);
@@ -100,7 +101,7 @@ impl ProposalPacer {
         if commands == 0 {
             return;
         }
-        let mut round = self.lock_round();
+        let mut round = self.0.round.lock();
         self.0.expected.store(self.0.expected.load(SeqCst).max(self.queued_count()) + commands, SeqCst);
         round.until = Some(Instant::now() + self.0.wait_max.min(took / limits::ROUND_WAIT_DIVISOR));
         drop(round);
@@ -109,7 +110,7 @@ impl ProposalPacer {
     }
 
     pub(crate) fn record_read_round(&self, reads: usize) {
-        self.record_requests(&mut self.lock_round(), reads);
+        self.record_requests(&mut self.0.round.lock(), reads);
     }
 
     fn record_requests(&self, round: &mut ProposalPacerRound, count: usize) {
@@ -122,7 +123,7 @@ impl ProposalPacer {
     /// off until then shares a write and a sync.
     pub(crate) fn period_end_if_busy(&self, period: Duration) -> Option<Instant> {
         let now = Instant::now();
-        self.lock_round().busy_until.filter(|until| now < *until)?;
+        self.0.round.lock().busy_until.filter(|until| now < *until)?;
         let passed_ns = (now - self.0.created_at).as_nanos() % period.as_nanos();
         Some(now + period - Duration::from_nanos_u128(passed_ns))
     }
@@ -130,7 +131,7 @@ impl ProposalPacer {
     /// Waits until the round being collected is released. A shard calls it when it has a command and no entry
     /// outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
-        let number = self.lock_round().number;
+        let number = self.0.round.lock().number;
         let latest = Instant::now() + self.0.wait_max;
         loop {
             let mut news = std::pin::pin!(self.0.changed.notified());
@@ -147,7 +148,7 @@ impl ProposalPacer {
     /// Returns the deadline of round `number`, capped at `latest`, or `None` once it is released. Releases it
     /// if it is due.
     fn deadline_or_release(&self, number: u64, latest: Instant) -> Option<Instant> {
-        let mut round = self.lock_round();
+        let mut round = self.0.round.lock();
         if number != round.number {
             return None;
         }
@@ -164,10 +165,6 @@ impl ProposalPacer {
 
     pub(crate) fn queued_count(&self) -> usize {
         self.0.queued.load(SeqCst)
-    }
-
-    fn lock_round(&self) -> MutexGuard<'_, ProposalPacerRound> {
-        self.0.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! The requests that wait for the coordinator on this node, and what it counts.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
@@ -90,7 +91,7 @@ impl Default for CoordinatorQueue {
 impl CoordinatorQueue {
     /// Returns whether there was room.
     pub(super) fn push(&self, request: QueuedRequest) -> bool {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let has_room = waiting.len() < limits::PROPOSALS_INFLIGHT_MAX;
         if has_room {
             waiting.push_back(request);
@@ -102,7 +103,7 @@ impl CoordinatorQueue {
 
     /// Puts back the end of a batch, which did not run.
     pub(super) fn push_front(&self, requests: Vec<QueuedRequest>) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         for request in requests.into_iter().rev() {
             waiting.push_front(request);
             self.pacer.record_queued();
@@ -110,14 +111,14 @@ impl CoordinatorQueue {
     }
 
     pub(super) async fn wait_until_not_empty(&self) {
-        while lock(&self.waiting).is_empty() {
+        while self.waiting.lock().is_empty() {
             self.arrived.notified().await;
         }
     }
 
     /// Takes the next requests, without those whose clients have given up.
     pub(super) fn take_batch(&self) -> Vec<QueuedRequest> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let shared = waiting.iter().take(limits::COMMIT_REQUESTS_MAX).take_while(|it| !it.needs.is_alone);
         let count = shared.count().max(1).min(waiting.len());
         self.pacer.record_dequeued(count);
@@ -125,12 +126,8 @@ impl CoordinatorQueue {
     }
 
     pub(super) fn unavailable_shards(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
-        lock(&self.unavailable)
+        self.unavailable.lock()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Clones share state.

@@ -6,10 +6,10 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::{Decode, Encode, layout};
 use tokio::time::Instant;
@@ -58,7 +58,7 @@ impl RequestJoiner {
             return Ok(Some(frame));
         }
         let RequestPiece { id, total_bytes, offset, bytes } = RequestPiece::from_versioned(frame, VERSION, "a piece")?;
-        let (total_bytes, mut arriving) = (total_bytes as usize, self.lock());
+        let (total_bytes, mut arriving) = (total_bytes as usize, self.arriving.lock());
         let mut body = arriving.remove(&id).map(|(body, ..)| body).unwrap_or_default();
         let has_room = arriving.values().map(|(_, total, _)| total).sum::<usize>() + total_bytes <= self.bytes_max;
         if !has_room || body.len() != offset as usize || total_bytes < body.len() + bytes.len() {
@@ -74,11 +74,7 @@ impl RequestJoiner {
     }
 
     pub(in crate::routing) fn drop_abandoned(&self) {
-        self.lock().retain(|_, (_, _, last)| last.elapsed() < IDLE_TIME_MAX);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (BytesMut, usize, Instant)>> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.arriving.lock().retain(|_, (_, _, last)| last.elapsed() < IDLE_TIME_MAX);
     }
 }
 

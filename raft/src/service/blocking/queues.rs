@@ -24,11 +24,12 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
@@ -119,19 +120,19 @@ impl BlockedClientQueues {
     }
 
     pub fn blocked_count(&self) -> usize {
-        self.state().clients
+        self.state.lock().clients
     }
 
     pub(super) fn is_awaited(&self, awaited: &BlockingKeyAndProbe) -> bool {
-        self.state().key_queues.contains_key(awaited)
+        self.state.lock().key_queues.contains_key(awaited)
     }
 
     pub fn queue_count(&self) -> usize {
-        self.state().key_queues.len()
+        self.state.lock().key_queues.len()
     }
 
     pub fn total_wakeups_granted(&self) -> usize {
-        self.state().turns_given
+        self.state.lock().turns_given
     }
 
     /// Lets other tasks run before a step of a client that waits for so many keys, if they are many.
@@ -144,7 +145,7 @@ impl BlockedClientQueues {
 
     /// Gives turns to the earliest waiters, one per item.
     fn wake_one_waiter_per_item(&self, awaited: &BlockingKeyAndProbe, items: usize) {
-        let mut all = self.state();
+        let mut all = self.state.lock();
         let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = key_queues.get_mut(awaited) else { return };
         for (number, wakeup) in &line.waiting {
@@ -161,10 +162,6 @@ impl BlockedClientQueues {
                 *turns_given += 1;
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, BlockedClientTable> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -219,12 +216,12 @@ impl WaitQueueTicket {
             queues.yield_if_many_keys(wait.keys.len()).await;
             place.join_key_queues(step);
         }
-        queues.state().busy.remove(&place.number);
+        queues.state.lock().busy.remove(&place.number);
         Ok(place)
     }
 
     fn reserve(queues: &Arc<BlockedClientQueues>, keys: usize) -> Result<Self, Failure> {
-        let mut all = queues.state();
+        let mut all = queues.state.lock();
         if queues.entries_max < all.entries + keys {
             return Err("clients of this node wait for too many keys already".into());
         }
@@ -239,7 +236,7 @@ impl WaitQueueTicket {
     }
 
     fn join_key_queues(&mut self, step: &[BlockingKeyAndProbe]) {
-        let mut all = self.queues.state();
+        let mut all = self.queues.state.lock();
         self.awaited.extend_from_slice(step);
         for awaited in step {
             let line = all.key_queues.entry(awaited.clone()).or_insert_with(|| {
@@ -264,19 +261,19 @@ impl WaitQueueTicket {
         while STEP_KEYS_MAX < self.awaited.len() {
             self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
             let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
-            self.queues.state().leave(self.number, &step);
+            self.queues.state.lock().leave(self.number, &step);
         }
     }
 
     /// Waits for a turn, and returns the key that has something.
     pub(super) async fn wait_for_turn(&self) -> Bytes {
-        while !self.queues.state().turns.contains_key(&self.number) {
+        while !self.queues.state.lock().turns.contains_key(&self.number) {
             self.wakeup.notified().await;
         }
         // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
         loop {
-            let key = self.queues.state().granted_key_if_clients_turn(self.number);
+            let key = self.queues.state.lock().granted_key_if_clients_turn(self.number);
             if let Some(key) = key {
                 return key;
             }
@@ -286,31 +283,31 @@ impl WaitQueueTicket {
 
     /// Runs a turn's pop. Its first poll submits it to its shard, and then the next pop may follow.
     pub(super) async fn start_pop_then_wake_next<T>(&self, pop: impl Future<Output = T>) -> T {
-        let let_next_start = async { self.queues.state().wake_next_starting_client(self.number) };
+        let let_next_start = async { self.queues.state.lock().wake_next_starting_client(self.number) };
         join(pop, let_next_start).await.0
     }
 
     /// Runs work that the client can delay. Later clients go ahead meanwhile.
     pub async fn run_without_blocking_others<T>(&self, work: impl Future<Output = T>) -> T {
         {
-            let mut all = self.queues.state();
+            let mut all = self.queues.state.lock();
             all.busy.insert(self.number);
             all.wake_next_starting_client(self.number);
         }
         let done = work.await;
-        self.queues.state().busy.remove(&self.number);
+        self.queues.state.lock().busy.remove(&self.number);
         done
     }
 
     /// Ends a turn that found nothing.
     pub(super) fn end_turn(&self) {
-        self.queues.state().end_turn(self.number);
+        self.queues.state.lock().end_turn(self.number);
     }
 }
 
 impl Drop for WaitQueueTicket {
     fn drop(&mut self) {
-        let mut all = self.queues.state();
+        let mut all = self.queues.state.lock();
         all.leave(self.number, &self.awaited);
         all.busy.remove(&self.number);
         all.clients -= 1;

@@ -16,9 +16,9 @@
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_state::commands::CommandSpec;
@@ -267,7 +267,7 @@ impl FillLeaseAndStaleDurations {
     /// Takes the lease to refresh a stale value, unless another client has it.
     fn try_take_refresh_lease(&self, key: &Key, revision: Revision) -> bool {
         let now = Instant::now();
-        let mut leases = REFRESH_LEASES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = REFRESH_LEASES.lock();
         if leases.get(key).is_some_and(|(of, until)| *of == revision && now < *until) {
             return false;
         }

@@ -6,11 +6,12 @@
 //!   answer     a reading of its clock | its operations since that one
 //! ```
 
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rand::RngExt as _;
@@ -70,11 +71,11 @@ impl Node {
 
     /// `None`: the probe is off.
     pub fn probe_stats(&self) -> Option<ProbeStats> {
-        self.inner.probe.origin.get().map(|_| self.inner.probe.lock_stats().clone())
+        self.inner.probe.origin.get().map(|_| self.inner.probe.stats.lock().clone())
     }
 
     pub(super) fn probe_warning(&self) -> Option<ClusterWarning> {
-        let (violation, node) = (self.inner.probe.lock_stats().last_violation.clone()?, self.inner.ctx.node_id());
+        let (violation, node) = (self.inner.probe.stats.lock().last_violation.clone()?, self.inner.ctx.node_id());
         let message = format!("the probe of {node} saw a stale read or a lost write: {violation}");
         let advice = "check that the disks honour fsync with `steadfast doctor`, and report it with `--bundle`".into();
         Some(ClusterWarning { code: "probe-violation", nodes: vec![node], message, advice })
@@ -105,13 +106,13 @@ impl Node {
         let response = self.run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
         let Ok([RedisReply::Integer(value)]) = response.as_ref().map(|it| &it.body[..]) else {
             tracing::debug!(%shard, increments, ?response, "an operation of the probe failed");
-            probe.lock_stats().failures += 1;
+            probe.stats.lock().failures += 1;
             return;
         };
         // The clock is read under the lock, so that no report can pass this operation by.
-        let mut history = probe.lock_history();
+        let mut history = probe.history.lock();
         let ended_us = probe.read_clock().now_us;
-        probe.lock_stats().latency.record(Duration::from_micros(ended_us - started_us));
+        probe.stats.lock().latency.record(Duration::from_micros(ended_us - started_us));
         let operation = ProbeOperation { shard, increments, value: value.cast_unsigned(), started_us, ended_us };
         probe.record_violations(history.add_own(operation));
     }
@@ -120,11 +121,11 @@ impl Node {
     async fn fetch_probe_report(&self, round: usize) -> Option<()> {
         let (probe, peers) = (&self.inner.probe, self.inner.ctx.transport().peers());
         let peer = &peers[round.checked_rem(peers.len())?];
-        let question = (VERSION, probe.lock_history().last_report_of(peer.node_id())).to_bytes();
+        let question = (VERSION, probe.history.lock().last_report_of(peer.node_id())).to_bytes();
         let answer = peer.request(PeerRequestKind::ProbeHistory, GroupId::default(), question).ok()?;
         let mut answer = timeout(INTERVAL / 2, answer).await.ok()?.ok()?;
         let report = (answer.read().ok()?, LIST32.get(&mut answer).ok()?);
-        let violations = probe.lock_history().add_report(peer.node_id(), report, probe.read_clock().now_us);
+        let violations = probe.history.lock().add_report(peer.node_id(), report, probe.read_clock().now_us);
         probe.record_violations(violations);
         Some(())
     }
@@ -136,7 +137,7 @@ impl Probe {
         if found != VERSION {
             return Err(DecodeError::UnknownVersion { what: "a question of the probe", found, known: VERSION }.into());
         }
-        let (history, clock) = (self.lock_history(), self.read_clock());
+        let (history, clock) = (self.history.lock(), self.read_clock());
         let mut answer = BytesMut::new();
         clock.put(&mut answer);
         LIST32.put(&history.own_since(if last.run == clock.run { last.now_us } else { 0 }), &mut answer);
@@ -144,7 +145,7 @@ impl Probe {
     }
 
     pub(super) fn register_metrics(&self, registry: &mut Registry) {
-        let (registry, stats) = (registry.sub_registry_with_prefix("probe"), self.lock_stats().clone());
+        let (registry, stats) = (registry.sub_registry_with_prefix("probe"), self.stats.lock().clone());
         for (name, help, count) in [
             ("operations", "Operations of the correctness probe", stats.latency.count() + stats.failures),
             ("failures", "Those that failed or took over 2 s: the shard was unavailable", stats.failures),
@@ -158,7 +159,7 @@ impl Probe {
     fn record_violations(&self, violations: impl IntoIterator<Item = String>) {
         for violation in violations {
             tracing::error!("the probe saw a stale read or a lost write: {violation}");
-            let mut stats = self.lock_stats();
+            let mut stats = self.stats.lock();
             stats.violations += 1;
             stats.last_violation = Some(violation);
         }
@@ -167,13 +168,5 @@ impl Probe {
     fn read_clock(&self) -> ClockReading {
         let Some((run, origin)) = self.origin.get() else { return ClockReading::default() };
         ClockReading { run: *run, now_us: origin.elapsed().as_micros().try_into().unwrap_or(u64::MAX) }
-    }
-
-    fn lock_history(&self) -> MutexGuard<'_, ProbeHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_stats(&self) -> MutexGuard<'_, ProbeStats> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,10 +15,11 @@
 //! 4. Queues are bounded. A slow subscriber is dropped and told so; a slow node loses messages,
 //!    which is logged.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
 
@@ -146,7 +147,7 @@ impl PubSubBroker {
         if !peers.is_empty() {
             relay.wait_for_capacity().await;
         }
-        let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let _order = self.order.lock();
         let recipients = registry.recipients(to, channel);
         let mut count = PendingSubscriberCount::new(recipients.len());
         if recipients.is_empty() && peers.is_empty() {
@@ -161,7 +162,7 @@ impl PubSubBroker {
     /// Delivers a relayed message or a notification to local subscribers, and returns their number.
     fn deliver_locally(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) -> usize {
         let registry = &self.registry;
-        let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let _order = self.order.lock();
         let recipients = registry.recipients(to, channel);
         if recipients.is_empty() {
             return 0;

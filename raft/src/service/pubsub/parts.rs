@@ -6,9 +6,9 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
 
@@ -45,7 +45,7 @@ pub(super) struct PartialFrames(Mutex<BTreeMap<NodeId, BytesMut>>);
 impl PartialFrames {
     /// Takes a frame or a part, and returns the frame once it is whole.
     pub(super) fn receive(&self, from: NodeId, mut body: Bytes) -> Result<Option<Bytes>, DecodeError> {
-        let mut frames = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut frames = self.0.lock();
         // Unless this continues it, its sender has given it up.
         let begun = frames.remove(&from);
         if body.first() != Some(&PART) {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::entry::access::UserRights;
@@ -104,10 +105,6 @@ pub struct Subscriber {
 }
 
 impl SubscriptionRegistry {
-    fn lock_table(&self) -> MutexGuard<'_, SubscriptionTable> {
-        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn budget(&self) -> PubSubMemoryBudget {
         self.budget.get().copied().unwrap_or_default()
     }
@@ -122,7 +119,7 @@ impl SubscriptionRegistry {
         to: SubscriptionKind,
         channel: &[u8],
     ) -> Vec<(Arc<SubscriberBacklog>, Option<Bytes>)> {
-        let listeners = self.lock_table();
+        let listeners = self.subscriptions.lock();
         let named = listeners.names[to as usize].get(channel).into_iter().flat_map(SubscribersById::values);
         let mut recipients: Vec<_> = named.map(|it| (Arc::clone(it), None)).collect();
         if to == SubscriptionKind::Channel {
@@ -152,7 +149,7 @@ impl SubscriptionRegistry {
     fn drop_slowest_subscribers(&self) {
         while self.budget().messages_bytes < self.queued_bytes.load(Relaxed) {
             let behind = |backlog: &Arc<SubscriberBacklog>| (backlog.queued_bytes(), Arc::clone(backlog));
-            let all: Vec<_> = self.lock_table().all.values().map(behind).collect();
+            let all: Vec<_> = self.subscriptions.lock().all.values().map(behind).collect();
             let furthest = all.iter().map(|(bytes, _)| *bytes).max().unwrap_or(0);
             if furthest == 0 {
                 return;
@@ -163,7 +160,7 @@ impl SubscriptionRegistry {
 
     /// Returns the subscribed names that match a pattern, up to `bytes` of them.
     pub(super) fn matching_names(&self, interest: SubscriptionKind, pattern: &[u8], bytes: usize) -> Vec<Bytes> {
-        let listeners = self.lock_table();
+        let listeners = self.subscriptions.lock();
         let mut left = bytes;
         let names = listeners.names[interest as usize].keys().filter(|it| glob_matches(pattern, it));
         let fitting = names.take_while(|name| {
@@ -175,17 +172,17 @@ impl SubscriptionRegistry {
     }
 
     pub(super) fn distinct_channel_count(&self, interest: SubscriptionKind) -> usize {
-        self.lock_table().names[interest as usize].len()
+        self.subscriptions.lock().names[interest as usize].len()
     }
 
     pub(super) fn subscriber_count(&self, interest: SubscriptionKind, name: &[u8]) -> usize {
-        self.lock_table().names[interest as usize].get(name).map_or(0, BTreeMap::len)
+        self.subscriptions.lock().names[interest as usize].get(name).map_or(0, BTreeMap::len)
     }
 }
 
 impl Subscriber {
     pub(super) fn new(registry: &Arc<SubscriptionRegistry>, give_up: Box<dyn Fn() + Send + Sync>) -> Self {
-        let mut listeners = registry.lock_table();
+        let mut listeners = registry.subscriptions.lock();
         listeners.last += 1;
         let backlog = Arc::new(SubscriberBacklog::new(listeners.last, give_up));
         listeners.all.insert(backlog.number, Arc::clone(&backlog));
@@ -209,7 +206,7 @@ impl Subscriber {
         if limits::CLIENT_SUBSCRIPTIONS_BYTES_MAX < self.bytes + bytes {
             return Err(SubscriptionLimitError::PerSubscriber);
         }
-        let listeners = self.registry.lock_table();
+        let listeners = self.registry.subscriptions.lock();
         if interest == SubscriptionKind::Pattern {
             if limits::CLIENT_PATTERNS_MAX < self.subscription_count(interest) + count {
                 return Err(SubscriptionLimitError::PatternsPerSubscriber);
@@ -243,7 +240,7 @@ impl Subscriber {
             return;
         }
         self.permitted_by.take_if(|rights| interest.authorize(rights, name).is_err());
-        let mut listeners = self.registry.lock_table();
+        let mut listeners = self.registry.subscriptions.lock();
         let named = &mut listeners.names[interest as usize];
         // All who listen by a name share it.
         let known = named.get_key_value(name).map(|(name, _)| name.clone());
@@ -259,7 +256,8 @@ impl Subscriber {
 
     pub fn unsubscribe(&mut self, interest: SubscriptionKind, name: &[u8]) {
         if self.names[interest as usize].remove(name) {
-            self.bytes -= self.registry.lock_table().remove_returning_freed_bytes(interest, name, self.backlog.number);
+            self.bytes -=
+                self.registry.subscriptions.lock().remove_returning_freed_bytes(interest, name, self.backlog.number);
         }
     }
 
@@ -293,7 +291,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let mut listeners = self.registry.lock_table();
+        let mut listeners = self.registry.subscriptions.lock();
         for interest in SubscriptionKind::ALL {
             for name in &self.names[interest as usize] {
                 listeners.remove_returning_freed_bytes(interest, name, self.backlog.number);
@@ -396,20 +394,16 @@ impl SubscriberBacklog {
         Self { number, queue: Mutex::default(), ready: Notify::new(), on_overflow }
     }
 
-    fn lock_queue(&self) -> MutexGuard<'_, SubscriberMessageQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn queued_bytes(&self) -> usize {
-        self.lock_queue().bytes
+        self.queue.lock().bytes
     }
 
     fn len(&self) -> usize {
-        self.lock_queue().deliveries.len()
+        self.queue.lock().deliveries.len()
     }
 
     fn push(&self, delivery: MessageWithMatchedPattern) {
-        let mut waiting = self.lock_queue();
+        let mut waiting = self.queue.lock();
         if waiting.is_dropped {
             return;
         }
@@ -427,7 +421,7 @@ impl SubscriberBacklog {
 
     /// Discards the queued messages, and queues no more.
     fn drop_subscriber(&self) {
-        let mut waiting = self.lock_queue();
+        let mut waiting = self.queue.lock();
         let was_given_up = std::mem::replace(&mut waiting.is_dropped, true);
         let deliveries = std::mem::take(&mut waiting.deliveries);
         waiting.bytes = 0;
@@ -447,7 +441,7 @@ impl SubscriberBacklog {
     ) {
         let sent: usize = taken.iter().map(|it| it.message.accounted_bytes()).sum();
         taken.clear();
-        let mut waiting = self.lock_queue();
+        let mut waiting = self.queue.lock();
         // A dropped subscriber counts for nothing.
         waiting.bytes = waiting.bytes.saturating_sub(sent);
         let mut moved = 0;

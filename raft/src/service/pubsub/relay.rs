@@ -12,12 +12,13 @@
 //! that it gets.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
 use tokio::sync::{Notify, oneshot};
@@ -92,12 +93,8 @@ impl PubSubPeerSendQueue {
 }
 
 impl PubSubRelay {
-    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, PubSubPeerSendQueue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_full(&self) -> bool {
-        self.lock_queues().values().any(PubSubPeerSendQueue::is_full)
+        self.queues.lock().values().any(PubSubPeerSendQueue::is_full)
     }
 
     /// Waits until each node's queue has space for a message, or one has taken nothing for too long.
@@ -112,7 +109,7 @@ impl PubSubRelay {
                 return;
             }
             if timeout_at(deadline, sent).await.is_err() {
-                for (node, queue) in self.lock_queues().iter_mut().filter(|(_, queue)| queue.is_full()) {
+                for (node, queue) in self.queues.lock().iter_mut().filter(|(_, queue)| queue.is_full()) {
                     queue.is_stuck = true;
                     tracing::warn!(
                         %node,
@@ -130,7 +127,7 @@ impl PubSubRelay {
         nodes: impl Iterator<Item = NodeId>,
         mut count: Option<&mut PendingSubscriberCount>,
     ) {
-        let mut queues = self.lock_queues();
+        let mut queues = self.queues.lock();
         for node in nodes {
             let queue = queues.entry(node).or_default();
             if !queue.is_stuck {
@@ -151,7 +148,7 @@ impl PubSubRelay {
     /// Returns the next frame for each node that has none on its way.
     fn next_frames(&self) -> Vec<(NodeId, Bytes)> {
         let mut frames = Vec::new();
-        for (node, queue) in self.lock_queues().iter_mut() {
+        for (node, queue) in self.queues.lock().iter_mut() {
             if queue.sent_at.is_some() || queue.messages.is_empty() {
                 continue;
             }
@@ -172,7 +169,7 @@ impl PubSubRelay {
 
     /// Records a frame's answer. If it was lost the connection is down, so the queue is dropped.
     fn record_frame_send_result(&self, node: NodeId, answer: Option<Bytes>) {
-        let mut queues = self.lock_queues();
+        let mut queues = self.queues.lock();
         if let Some(queue) = queues.get_mut(&node) {
             (queue.sent_at, queue.is_stuck) = (None, false);
             match answer {

@@ -18,10 +18,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::{select_all, try_join_all};
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, ShardId};
 use steadfast_state::keyspace::event::KeyEvent;

@@ -8,9 +8,10 @@
 //!
 //! A node of an earlier release refuses the frame, and the next replica is asked.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use steadfast_codec::types::{NodeId, ReleaseVersion, ShardId};
 use steadfast_codec::{ByteSource, DecodeError, Encode, limits};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -34,12 +35,8 @@ pub(super) struct RemoteShardEventCache {
 impl RemoteShardEventCache {
     /// Returns the copy, unless no replica has responded for too long.
     pub(super) fn history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
-        let is_fresh = self.lock_updated_at().elapsed() <= limits::WATCH_STALENESS_MAX;
+        let is_fresh = self.updated.lock().elapsed() <= limits::WATCH_STALENESS_MAX;
         is_fresh.then(|| Arc::clone(&self.history))
-    }
-
-    fn lock_updated_at(&self) -> MutexGuard<'_, Instant> {
-        self.updated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -93,7 +90,7 @@ impl ChangeFeed {
         shard: ShardId,
         start: WatchEventCursor,
     ) -> Arc<RemoteShardEventCache> {
-        let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mirrors = self.mirrors.lock();
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
             return mirror;
         }
@@ -111,7 +108,7 @@ impl ChangeFeed {
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
                 continue;
             };
-            *mirror.lock_updated_at() = Instant::now();
+            *mirror.updated.lock() = Instant::now();
             mirror.history.append_page(&page);
             if !page.is_full() {
                 sleep(limits::WATCH_WAKE_INTERVAL_MIN).await;

@@ -10,10 +10,11 @@
 //! 2. Silence proves nothing. A shard counts as followed only while the tail keeps reaching positions that a quorum
 //!    has just confirmed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId};
 use steadfast_state::commands::key::delete::DELPREFIX;
@@ -87,7 +88,7 @@ impl ChangeTail {
         let mut reported = tailed.reported.subscribe();
         let is_reached = timeout_at(deadline, reported.wait_for(|cursor| head <= *cursor)).await.is_ok();
         if is_reached {
-            let mut confirmed_at = tailed.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut confirmed_at = tailed.confirmed_at.lock();
             *confirmed_at = began.max(*confirmed_at);
         }
         is_reached
@@ -104,7 +105,7 @@ impl ChangeTail {
     /// Reports again and again while a shard is unconfirmed, because reads may still succeed.
     async fn report_silence(&self, report: &impl Fn(ChangedKeys)) {
         loop {
-            let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock();
             let now = Instant::now();
             let due = self.shards.iter().map(confirmed_at).min().unwrap_or(now) + SILENCE_MAX;
             if now < due {

@@ -54,10 +54,11 @@ mod seal;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, RwLock};
 use steadfast_codec::limits::SLED_ROW_BYTES;
 use steadfast_codec::types::{GroupId, LogPosition};
 
@@ -137,7 +138,7 @@ impl SledSnapshotStore {
             None => with_extension(place, &format!("copy{number}")),
         });
         copy.remove()?;
-        let alone = self.one_copy.lock().unwrap_or_else(PoisonError::into_inner);
+        let alone = self.one_copy.lock();
         seal::copy_verified(self.directory.disk(), place, &copy.0)?;
         drop(alone);
         let place = copy.0.clone();
@@ -166,7 +167,7 @@ impl SnapshotStore for SledSnapshotStore {
     }
 
     fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
-        let copying = self.copying.read().unwrap_or_else(PoisonError::into_inner);
+        let copying = self.copying.read();
         let place = self.directory.find_published(group, position)?;
         let opened = self.open_copy(&place, group, position);
         drop(copying);
@@ -177,12 +178,12 @@ impl SnapshotStore for SledSnapshotStore {
     }
 
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
-        let _nobody_copies = self.copying.write().unwrap_or_else(PoisonError::into_inner);
+        let _nobody_copies = self.copying.write();
         self.directory.remove(group, position)
     }
 
     fn scratch_space_needed_to_read(&self) -> io::Result<Option<u64>> {
-        let _nobody_removes = self.copying.read().unwrap_or_else(PoisonError::into_inner);
+        let _nobody_removes = self.copying.read();
         let mut largest = 0;
         for place in self.directory.published_paths()? {
             let files = SledFileList::scan_dir(self.directory.disk(), &place)?;

@@ -6,8 +6,10 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
 
 tokio::task_local! {
     static FREEZER: SimProcessFreezer;
@@ -46,12 +48,12 @@ impl SimProcessFreezer {
 
     /// Stops the process, between two polls of its tasks.
     pub fn freeze(&self) {
-        self.lock_state().frozen = true;
+        self.0.lock().frozen = true;
     }
 
     pub fn thaw(&self) {
         let held = {
-            let mut state = self.lock_state();
+            let mut state = self.0.lock();
             state.frozen = false;
             std::mem::take(&mut state.held)
         };
@@ -59,19 +61,15 @@ impl SimProcessFreezer {
     }
 
     pub fn is_frozen(&self) -> bool {
-        self.lock_state().frozen
+        self.0.lock().frozen
     }
 
     /// Returns whether the task was parked. Thawing wakes it.
     fn park_if_frozen(&self, cx: &Context<'_>) -> bool {
-        let mut state = self.lock_state();
+        let mut state = self.0.lock();
         if state.frozen && !state.held.iter().any(|held| held.will_wake(cx.waker())) {
             state.held.push(cx.waker().clone());
         }
         state.frozen
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, SimProcessFreezerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

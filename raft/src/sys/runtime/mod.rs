@@ -173,11 +173,12 @@ impl AsyncRuntime for SeededRuntime {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
     use std::time::Duration;
 
     use futures_util::FutureExt;
     use openraft_rt::testing::Suite;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -195,7 +196,7 @@ mod tests {
                 let (mut receiver, order) = (receiver.clone(), Arc::clone(&order));
                 spawn(async move {
                     receiver.changed().await.unwrap_or_default();
-                    order.lock().unwrap().push(number);
+                    order.lock().push(number);
                 })
             })
             .collect();
@@ -204,7 +205,7 @@ mod tests {
         for task in waiting {
             task.await.unwrap();
         }
-        Arc::into_inner(order).unwrap().into_inner().unwrap()
+        Arc::into_inner(order).unwrap().into_inner()
     }
 
     /// tokio's own channel passes about once in thousands.
@@ -270,7 +271,7 @@ mod tests {
             let counter = <SeededRuntime as AsyncRuntime>::spawn(async move {
                 loop {
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    *counting.lock().unwrap() += 1;
+                    *counting.lock() += 1;
                 }
             });
             drop(counter.await);
@@ -278,7 +279,7 @@ mod tests {
         let task = spawn(freezer.clone().run(process));
         let counted_after = async |ms| {
             tokio::time::sleep(Duration::from_millis(ms)).await;
-            *count.lock().unwrap()
+            *count.lock()
         };
         assert_eq!(counted_after(2_500).await, 2);
         freezer.freeze();

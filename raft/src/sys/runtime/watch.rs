@@ -8,11 +8,12 @@
 //! change is missed, on any number of threads.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft_rt::{OptionalSend, OptionalSync};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 /// A borrowed value. Keep the borrow short: it blocks senders.
@@ -44,7 +45,7 @@ struct LatestValueChannelState<T> {
 
 impl<T> LatestValueChannelState<T> {
     fn borrow(&self) -> WatchChannelReadGuard<'_, T> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
+        self.value.read()
     }
 
     fn version(&self) -> u64 {
@@ -94,7 +95,7 @@ impl<T> LatestValueSender<T> {
 
     /// Modifies the value in place, and notifies receivers if `modify` returns true.
     pub(crate) fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.0.value.write();
         let modified = modify(&mut value);
         if modified {
             self.0.version.fetch_add(1, Ordering::SeqCst);

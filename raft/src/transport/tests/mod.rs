@@ -95,7 +95,7 @@ impl EchoTransportNode {
     }
 
     fn received_requests(&self) -> Vec<Bytes> {
-        self.asked.lock().unwrap().clone()
+        self.asked.lock().clone()
     }
 
     fn request(&self, to: u32, body: &'static str) -> Result<link::PendingPeerResponse, RequestNotSent> {
@@ -126,7 +126,7 @@ fn echo_callbacks(
         accept: Arc::new(move |_| refuse.clone().map_or(Ok(()), Err)),
         make_exchange: Arc::new(PeerStatusMessage::default),
         on_exchange: Arc::new(move |node, _| {
-            exchanges.lock().unwrap().push(node);
+            exchanges.lock().push(node);
             refuse_exchange.clone().map_or(Ok(()), Err)
         }),
         on_peer_lost: Arc::new(|_| {}),
@@ -136,13 +136,13 @@ fn echo_callbacks(
                 // Consume tokio's budget at the first poll, as a channel send does: the order of first polls is what
                 // counts.
                 tokio::task::consume_budget().await;
-                asked.lock().unwrap().push(incoming.body.clone());
+                asked.lock().push(incoming.body.clone());
                 match &incoming.body[..] {
                     b"never" => std::future::pending().await,
                     b"slow" => sleep(Duration::from_secs(1)).await,
                     b"large" => {
                         sleep(Duration::from_secs(1)).await;
-                        asked.lock().unwrap().push("built".into());
+                        asked.lock().push("built".into());
                         return Ok(vec![0; 1 << 20].into());
                     }
                     b"thread" => return Ok(runtime::current_thread().to_string().into()),

@@ -170,7 +170,7 @@ async fn requests_beyond_the_inflight_limit_are_not_sent() {
 async fn peers_exchange_status_once_a_second_and_announce_addresses() {
     with_seed(8, async {
         let [a, b] = start_node_pair(&SimNetwork::new(8)).await;
-        let count = || a.exchanges.lock().unwrap().len();
+        let count = || a.exchanges.lock().len();
         let before = count();
         sleep(Duration::from_secs(10)).await;
         // Ten that it sent, and ten that it received.

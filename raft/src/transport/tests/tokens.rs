@@ -66,7 +66,7 @@ async fn token_mismatch_is_reported_at_both_ends() {
                 assert!(why.contains("tokens of these two nodes differ"), "{why}");
                 assert!(!peer.is_connected());
             }
-            assert_eq!((a.exchanges.lock().unwrap().len(), b.received_requests().len()), (0, 0));
+            assert_eq!((a.exchanges.lock().len(), b.received_requests().len()), (0, 0));
         })
         .await;
     }
@@ -169,7 +169,7 @@ async fn no_kind_of_peer_request_is_served_without_the_token() {
                 assert!(stream.reader.read_u8().await.is_err(), "{kind:?} was answered");
             }
         }
-        assert_eq!((b.received_requests().len(), b.exchanges.lock().unwrap().len()), (0, 0));
+        assert_eq!((b.received_requests().len(), b.exchanges.lock().len()), (0, 0));
         let _open = send(PeerRequestKind::Forward, test_token(ONE)).await;
         wait_until(|| b.received_requests().len() == 1).await;
     })

@@ -4,10 +4,11 @@ use futures_util::poll;
 use rustix::io::Errno;
 use steadfast_codec::limits;
 
-use super::super::archive::{self, SegmentBatchReader};
+use super::super::archive::SegmentBatchReader;
 use super::super::record::{WalRecord, collect_group_entries};
 use super::*;
 use crate::sys::disk::sim::SimDiskFailureMode;
+use crate::wal::group_cache::lock_or_panic;
 
 /// A log that keeps two or three entries in memory.
 const FORGETFUL: WalConfig = WalConfig { segments_max: 100, memory_bytes_max: 9_000, ..SMALL };
@@ -74,7 +75,7 @@ fn wal_segment_being_read_is_not_reused() {
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
         let (log, entries) = (node.group_log(1), distinct_entries(1, 0..20));
         append_each(&log, &entries).await;
-        let place = archive::lock_archive(&log.shared.archive).locate(group_id(1), 0).expect("it is there");
+        let place = lock_or_panic(&log.shared.archive).locate(group_id(1), 0).expect("it is there");
         let mut batches = SegmentBatchReader::new(&place);
         log.purge(log_position(1, 19)).await.expect("it runs");
         log.raise_retention_floor(log_position(1, 19)).await.expect("it runs");

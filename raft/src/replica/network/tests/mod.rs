@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use openraft::entry::EntryPayload;
+use parking_lot::Mutex;
 use steadfast_codec::limits::{APPEND_RESPONSE_TIMEOUT, COMMIT_HOLD};
 use steadfast_codec::types::{ClusterId, DirectoryId, LeaderTerm, LogPosition, NodeId, ShardId, Vote, WalSequence};
 use tokio::time::{Instant, sleep};
@@ -179,10 +180,10 @@ async fn follower_that_loses_acknowledged_entries_is_reported() {
         let mut route = link_to_follower(&SimNetwork::new(9), mock_follower(Duration::ZERO, response)).await;
         let condemned = Arc::new(Mutex::new(Vec::new()));
         let list = Arc::clone(&condemned);
-        route.network.on_data_loss = Arc::new(move |node| list.lock().unwrap().push(node));
+        route.network.on_data_loss = Arc::new(move |node| list.lock().push(node));
         let responses = stream_appends(&mut route, (0..4).map(|index| append_request(index, Some(1))).collect()).await;
         assert!(matches!(&responses[3], Err(RPCError::Unreachable(_))), "{responses:?}");
-        assert_eq!(*condemned.lock().unwrap(), [NodeId(2)]);
+        assert_eq!(*condemned.lock(), [NodeId(2)]);
         // What it answered on an earlier stream counts too.
         let again = stream_appends(&mut route, vec![append_request(3, None)]).await;
         assert!(matches!(&again[0], Err(RPCError::Unreachable(_))), "{again:?}");
@@ -225,7 +226,7 @@ async fn record_arrivals(seed: u64, appends: &[(u64, TestAppendRequest)], ends_a
         let list = Arc::clone(&seen);
         let note = move |append: TestAppendRequest| {
             let commit = append.leader_commit.map_or(0, |id| id.index);
-            list.lock().unwrap().push((append.entries.len(), commit, Instant::now()));
+            list.lock().push((append.entries.len(), commit, Instant::now()));
             AppendResponse::Success
         };
         let fabric = SimNetwork::new(seed);
@@ -241,7 +242,7 @@ async fn record_arrivals(seed: u64, appends: &[(u64, TestAppendRequest)], ends_a
         let end = stream::once(at(ends_at_ms)).filter_map(|()| std::future::ready(None));
         let responses = route.stream_append(Box::pin(input.chain(end)), rpc_option()).await.unwrap();
         let responses: Vec<_> = responses.collect().await;
-        let seen = seen.lock().unwrap();
+        let seen = seen.lock();
         assert_eq!(responses.len(), seen.len(), "each that left is answered, no other is");
         assert!(responses.iter().all(|response| matches!(response, Ok(Ok(_)))), "{responses:?}");
         seen.iter().map(|(n, commit, when)| (*n, *commit, (*when - start).as_millis())).collect()

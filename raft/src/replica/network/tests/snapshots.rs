@@ -92,7 +92,7 @@ fn recording_follower(taken: &Arc<Mutex<Vec<String>>>) -> PeerRequestHandler {
             let response = SnapshotResponse::<OpenraftTypeConfig>::new(leader_vote());
             (format!("finish at {to}"), encode_response(&response))
         };
-        taken.lock().unwrap().push(line);
+        taken.lock().push(line);
         Box::pin(async move {
             sleep(Duration::from_millis(100)).await;
             Ok(response)
@@ -111,7 +111,7 @@ async fn a_snapshot_arrives_whole_and_in_order() {
         let mut expected = vec!["begin 9@5.1".to_string()];
         expected.extend((0..20).map(|number| format!("chunk {number}")));
         expected.push("finish at n2/1".into());
-        assert_eq!(*taken.lock().unwrap(), expected);
+        assert_eq!(*taken.lock(), expected);
     })
     .await;
 }
@@ -127,7 +127,7 @@ async fn snapshot_transfer_fails_when_cancelled_disconnected_or_unreadable() {
         };
         let sent = route.full_snapshot(leader_vote(), test_snapshot(false), cancel, rpc_option()).await;
         assert!(matches!(sent, Err(StreamingError::Closed(_))));
-        assert!(taken.lock().unwrap().len() < 20);
+        assert!(taken.lock().len() < 20);
         let never = || std::future::pending();
         let sent = route.full_snapshot(leader_vote(), test_snapshot(true), never(), rpc_option()).await;
         assert!(matches!(sent, Err(StreamingError::Unreachable(_))));

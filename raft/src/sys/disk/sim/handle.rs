@@ -1,8 +1,9 @@
 //! Open files of a simulated disk.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::{fmt, io};
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 
 use super::{SimDiskState, injected_sync_error, tree};
@@ -22,7 +23,7 @@ impl SimFile {
 
     /// Locks the machine, if the process that opened the file is still the one that uses it.
     fn lock_disk_state(&self) -> io::Result<MutexGuard<'_, SimDiskState>> {
-        let mut machine = tree::lock(&self.machine);
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         if machine.process != self.process {
             return Err(io::Error::other("the simulated process that opened this file has died"));
@@ -33,7 +34,7 @@ impl SimFile {
     fn sync(&self) -> io::Result<()> {
         let mut machine = self.lock_disk_state()?;
         let fails = machine.count_sync_and_check_if_fails()?;
-        let mut content = tree::lock(&self.file);
+        let mut content = self.file.lock();
         if fails {
             content.clear_dirty_without_persisting();
             return Err(injected_sync_error());
@@ -51,8 +52,8 @@ impl fmt::Debug for SimFile {
 
 impl Drop for SimFile {
     fn drop(&mut self) {
-        let _machine = tree::lock(&self.machine);
-        let mut content = tree::lock(&self.file);
+        let _machine = self.machine.lock();
+        let mut content = self.file.lock();
         if self.locked && content.lock_holder == Some(self.process) {
             content.lock_holder = None;
         }
@@ -62,17 +63,17 @@ impl Drop for SimFile {
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let _machine = self.lock_disk_state()?;
-        Ok(tree::lock(&self.file).read_at(buffer, offset))
+        Ok(self.file.lock().read_at(buffer, offset))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut machine = self.lock_disk_state()?;
-        let len_bytes = tree::lock(&self.file).len_bytes();
+        let len_bytes = self.file.lock().len_bytes();
         let growth = (offset + bytes.len() as u64).saturating_sub(len_bytes);
         if !bytes.is_empty() && 0 < growth && machine.free_bytes() < growth {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut content = tree::lock(&self.file);
+        let mut content = self.file.lock();
         if let Err(error) = machine.check_injected_write_faults() {
             let written = machine.rng.random_range(0..=bytes.len());
             content.write_at(&bytes[..written], offset);
@@ -94,7 +95,7 @@ impl DiskFile for SimFile {
 
     fn len_bytes(&self) -> io::Result<u64> {
         let _machine = self.lock_disk_state()?;
-        Ok(tree::lock(&self.file).len_bytes())
+        Ok(self.file.lock().len_bytes())
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {

@@ -47,10 +47,11 @@ mod tree;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
@@ -159,7 +160,7 @@ impl SimDiskState {
     }
 
     fn free_bytes(&self) -> u64 {
-        self.bytes_max.saturating_sub(tree::lock(&self.root).total_bytes())
+        self.bytes_max.saturating_sub(self.root.lock().total_bytes())
     }
 
     /// Returns the unit that tears: a page, or the sector of the device if that is larger.
@@ -177,7 +178,7 @@ impl SimDiskState {
         }
         let file = Arc::new(Mutex::new(SimFileContent::new()));
         let node = SimDirEntry::File(Arc::clone(&file));
-        tree::lock(folder).apply_change(SimDirectoryChange::Put(name.to_owned(), node));
+        folder.lock().apply_change(SimDirectoryChange::Put(name.to_owned(), node));
         Ok(file)
     }
 }
@@ -208,104 +209,100 @@ impl SimDisk {
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, SimDiskState> {
-        tree::lock(&self.machine)
-    }
-
     /// Ends the process: nothing is lost, its handles fail and its locks are free.
     pub fn kill_process(&self) {
-        self.lock_state().restart_process();
+        self.machine.lock().restart_process();
     }
 
     /// Ends the process in the middle of the `changes`-th change that it makes to the disk from now: a creation, write,
     /// sync, rename or removal. That call and all later ones fail, until [`SimDisk::kill_process`] or
     /// [`SimDisk::power_cut`]. At 0 it is dead at once.
     pub fn die_after(&self, changes: u64) {
-        self.lock_state().steps_left = changes;
+        self.machine.lock().steps_left = changes;
     }
 
     /// Ends the process and takes away, at random, what was not synced.
     pub fn power_cut(&self) {
-        let machine = &mut *self.lock_state();
+        let machine = &mut *self.machine.lock();
         machine.restart_process();
         let unit_bytes = machine.tear_unit_bytes();
-        tree::lock(&machine.root).power_cut(&mut machine.rng, machine.tearing, unit_bytes);
+        machine.root.lock().power_cut(&mut machine.rng, machine.tearing, unit_bytes);
     }
 
     pub fn fail_next_sync(&self) {
-        self.lock_state().fail_next_sync = true;
+        self.machine.lock().fail_next_sync = true;
     }
 
     /// Leaves `free_bytes`. Past them, writes that extend a file fail with
     /// [`io::ErrorKind::StorageFull`]; at 0, so do creations. Removals give bytes back.
     pub fn set_free_bytes(&self, free_bytes: u64) {
-        let mut machine = self.lock_state();
-        let used_bytes = tree::lock(&machine.root).total_bytes();
+        let mut machine = self.machine.lock();
+        let used_bytes = machine.root.lock().total_bytes();
         machine.bytes_max = used_bytes.saturating_add(free_bytes);
     }
 
     /// Makes it refuse this from now on, whatever space is free.
     pub fn set_failure_mode(&self, refused: SimDiskFailureMode) {
-        self.lock_state().refused = refused;
+        self.machine.lock().refused = refused;
     }
 
     /// Makes it count as a real, blocking disk. Call it before a node starts: its log is then written by a thread.
     pub fn require_blocking_io_thread(&self) {
-        self.lock_state().is_blocking = true;
+        self.machine.lock().is_blocking = true;
     }
 
     /// Records every disk call that the current thread makes from now on.
     pub fn flag_io_from_current_thread(&self) {
-        self.lock_state().forbidden_thread = Some(std::thread::current().id());
+        self.machine.lock().forbidden_thread = Some(std::thread::current().id());
     }
 
     /// Returns the call sites where the forbidden thread used the disk.
     pub fn forbidden_io_backtraces(&self) -> Vec<String> {
-        self.lock_state().forbidden_calls.clone()
+        self.machine.lock().forbidden_calls.clone()
     }
 
     /// Sets how long each sync of the log takes from now on. At first they take no time.
     pub fn set_sync_latency(&self, latency: Duration) {
-        self.lock_state().sync_latency = latency;
+        self.machine.lock().sync_latency = latency;
     }
 
     /// Sets the unit that the device claims to write without tearing: a power of two, at least
     /// 512, which is the default.
     pub fn set_sector_bytes(&self, bytes: usize) {
         assert!(bytes.is_power_of_two() && SECTOR_BYTES <= bytes as u64, "no sector has {bytes}");
-        self.lock_state().sector_bytes = bytes;
+        self.machine.lock().sector_bytes = bytes;
     }
 
     /// Sets what power cuts do to sectors that were being written.
     pub fn set_tearing(&self, tearing: TornWriteMode) {
-        self.lock_state().tearing = tearing;
+        self.machine.lock().tearing = tearing;
     }
 
     pub fn stats(&self) -> SimDiskStats {
-        self.lock_state().counts
+        self.machine.lock().counts
     }
 
     /// Flips the lowest bit of the byte at `offset`, durably.
     pub fn flip_bit(&self, path: &Path, offset: u64) -> io::Result<()> {
-        let file = tree::find_file(&self.lock_state().root, path)?;
-        tree::lock(&file).corrupt_bytes(offset, 1, |_, byte| *byte ^= 1);
+        let file = tree::find_file(&self.machine.lock().root, path)?;
+        file.lock().corrupt_bytes(offset, 1, |_, byte| *byte ^= 1);
         Ok(())
     }
 
     /// Puts `count` random bytes at `offset`, durably.
     pub fn garble(&self, path: &Path, offset: u64, count: usize) -> io::Result<()> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         let mut garbage = vec![0; count];
         machine.rng.fill_bytes(&mut garbage);
         let file = tree::find_file(&machine.root, path)?;
-        tree::lock(&file).corrupt_bytes(offset, count, |index, byte| *byte = garbage[index]);
+        file.lock().corrupt_bytes(offset, count, |index, byte| *byte = garbage[index]);
         Ok(())
     }
 
     /// Cuts the file down to `len_bytes`, or extends it with zeros, durably.
     pub fn truncate(&self, path: &Path, len_bytes: u64) -> io::Result<()> {
-        let file = tree::find_file(&self.lock_state().root, path)?;
-        tree::lock(&file).truncate(len_bytes);
+        let file = tree::find_file(&self.machine.lock().root, path)?;
+        file.lock().truncate(len_bytes);
         Ok(())
     }
 
@@ -322,15 +319,15 @@ impl fmt::Debug for SimDisk {
 
 impl Disk for SimDisk {
     fn simulated_sync_latency(&self) -> Option<Duration> {
-        let machine = self.lock_state();
+        let machine = self.machine.lock();
         (!machine.is_blocking).then_some(machine.sync_latency)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         let (folder, name) = tree::find_parent(&machine.root, path)?;
-        if tree::lock(&folder).get(name).is_some() {
+        if folder.lock().get(name).is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let file = machine.create_file(&folder, name)?;
@@ -338,23 +335,23 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         Ok(self.open_handle(tree::find_file(&machine.root, path)?, machine.process))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         let (folder, name) = tree::find_parent(&machine.root, path)?;
-        let node = tree::lock(&folder).get(name);
+        let node = folder.lock().get(name);
         let file = match node {
             Some(SimDirEntry::File(file)) => file,
             Some(SimDirEntry::Directory(_)) => return Err(io::ErrorKind::IsADirectory.into()),
             None => machine.create_file(&folder, name)?,
         };
         let process = machine.process;
-        if tree::lock(&file).lock_holder.replace(process) == Some(process) {
+        if file.lock().lock_holder.replace(process) == Some(process) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let machine = Arc::clone(&self.machine);
@@ -362,28 +359,28 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         let folder = tree::find_directory(&machine.root, directory)?;
-        let folder = tree::lock(&folder);
+        let folder = folder.lock();
         Ok(folder.names().map(|name| directory.join(name)).collect())
     }
 
     fn create_dir_all(&self, directory: &Path) -> io::Result<()> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_injected_write_faults()?;
         tree::create_dir_all(&machine.root, directory)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_injected_write_faults()?;
         let (folder, from) = tree::find_parent(&machine.root, from)?;
         let (target, to) = tree::find_parent(&machine.root, to)?;
         if !Arc::ptr_eq(&folder, &target) {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        let mut folder = tree::lock(&folder);
+        let mut folder = folder.lock();
         match (folder.get(from), folder.get(to)) {
             (None, _) => Err(io::ErrorKind::NotFound.into()),
             (Some(SimDirEntry::Directory(_)), Some(SimDirEntry::File(_))) => Err(io::ErrorKind::NotADirectory.into()),
@@ -396,45 +393,45 @@ impl Disk for SimDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_injected_write_faults()?;
         tree::find_file(&machine.root, path)?;
         let (folder, name) = tree::find_parent(&machine.root, path)?;
-        tree::lock(&folder).apply_change(SimDirectoryChange::Remove(name.to_owned()));
+        folder.lock().apply_change(SimDirectoryChange::Remove(name.to_owned()));
         Ok(())
     }
 
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_injected_write_faults()?;
         let removed = tree::find_directory(&machine.root, directory)?;
         let (folder, name) = tree::find_parent(&machine.root, directory)?;
-        tree::lock(&removed).clear();
-        tree::lock(&folder).apply_change(SimDirectoryChange::Remove(name.to_owned()));
+        removed.lock().clear();
+        folder.lock().apply_change(SimDirectoryChange::Remove(name.to_owned()));
         Ok(())
     }
 
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         let folder = tree::find_directory(&machine.root, directory)?;
         if machine.count_sync_and_check_if_fails()? {
             return Err(injected_sync_error());
         }
         if !Mutant::NoDirectoryFsync.is_enabled() {
-            tree::lock(&folder).sync();
+            folder.lock().sync();
         }
         Ok(())
     }
 
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         tree::find_directory(&machine.root, directory)?;
         Ok(DiskSpace { free_bytes: machine.free_bytes(), total_bytes: machine.bytes_max })
     }
 
     fn sector_bytes(&self, directory: &Path) -> io::Result<usize> {
-        let mut machine = self.lock_state();
+        let mut machine = self.machine.lock();
         machine.check_alive()?;
         tree::find_directory(&machine.root, directory)?;
         Ok(machine.sector_bytes)

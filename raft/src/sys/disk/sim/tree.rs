@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Component, Path};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
@@ -15,12 +16,6 @@ use super::content::SimFileContent;
 /// A file, shared by its names (old, new, durable) and its handles.
 pub(super) type SimFileRef = Arc<Mutex<SimFileContent>>;
 pub(super) type SimDirectoryRef = Arc<Mutex<SimDirectory>>;
-
-/// Locks a part of the tree. All parts are used under the disk's lock, so this never waits. It ignores poisoning, so
-/// that handles can still be dropped after a test has panicked.
-pub(super) fn lock<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
-    part.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 #[derive(Clone, Debug)]
 pub(super) enum SimDirEntry {
@@ -90,7 +85,7 @@ impl SimDirectory {
     pub(super) fn clear(&mut self) {
         for (name, node) in self.live.clone() {
             if let SimDirEntry::Directory(folder) = node {
-                lock(&folder).clear();
+                folder.lock().clear();
             }
             self.apply_change(SimDirectoryChange::Remove(name));
         }
@@ -99,8 +94,8 @@ impl SimDirectory {
     /// Returns the bytes of all files here and below.
     pub(super) fn total_bytes(&self) -> u64 {
         let bytes = |node: &SimDirEntry| match node {
-            SimDirEntry::File(file) => lock(file).len_bytes(),
-            SimDirEntry::Directory(folder) => lock(folder).total_bytes(),
+            SimDirEntry::File(file) => file.lock().len_bytes(),
+            SimDirEntry::Directory(folder) => folder.lock().total_bytes(),
         };
         self.live.values().map(bytes).sum()
     }
@@ -111,8 +106,8 @@ impl SimDirectory {
         self.persist_some_changes(|| rng.random_bool(odds));
         for node in self.live.values() {
             match node {
-                SimDirEntry::File(file) => lock(file).power_cut(rng, tearing, unit),
-                SimDirEntry::Directory(folder) => lock(folder).power_cut(rng, tearing, unit),
+                SimDirEntry::File(file) => file.lock().power_cut(rng, tearing, unit),
+                SimDirEntry::Directory(folder) => folder.lock().power_cut(rng, tearing, unit),
             }
         }
     }
@@ -137,7 +132,7 @@ impl SimDirectory {
 pub(super) fn find_directory(root: &SimDirectoryRef, path: &Path) -> io::Result<SimDirectoryRef> {
     let mut folder = Arc::clone(root);
     for name in path_components(path) {
-        let node = lock(&folder).get(name).ok_or(io::ErrorKind::NotFound)?;
+        let node = folder.lock().get(name).ok_or(io::ErrorKind::NotFound)?;
         folder = match node {
             SimDirEntry::Directory(folder) => folder,
             SimDirEntry::File(_) => return Err(io::ErrorKind::NotADirectory.into()),
@@ -154,7 +149,7 @@ pub(super) fn find_parent<'a>(root: &SimDirectoryRef, path: &'a Path) -> io::Res
 
 pub(super) fn find_file(root: &SimDirectoryRef, path: &Path) -> io::Result<SimFileRef> {
     let (folder, name) = find_parent(root, path)?;
-    let node = lock(&folder).get(name).ok_or(io::ErrorKind::NotFound)?;
+    let node = folder.lock().get(name).ok_or(io::ErrorKind::NotFound)?;
     match node {
         SimDirEntry::File(file) => Ok(file),
         SimDirEntry::Directory(_) => Err(io::ErrorKind::IsADirectory.into()),
@@ -164,14 +159,14 @@ pub(super) fn find_file(root: &SimDirectoryRef, path: &Path) -> io::Result<SimFi
 pub(super) fn create_dir_all(root: &SimDirectoryRef, path: &Path) -> io::Result<()> {
     let mut folder = Arc::clone(root);
     for name in path_components(path) {
-        let node = lock(&folder).get(name);
+        let node = folder.lock().get(name);
         folder = match node {
             Some(SimDirEntry::Directory(folder)) => folder,
             Some(SimDirEntry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             None => {
                 let new = SimDirectoryRef::default();
                 let node = SimDirEntry::Directory(Arc::clone(&new));
-                lock(&folder).apply_change(SimDirectoryChange::Put(name.to_owned(), node));
+                folder.lock().apply_change(SimDirectoryChange::Put(name.to_owned(), node));
                 new
             }
         };

@@ -12,12 +12,13 @@
 //! direction.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits::SIM_BACKLOG_MAX;
@@ -110,24 +111,24 @@ impl SimNetwork {
 
     /// Sets the bounds between which the latency of each segment is drawn.
     pub fn set_latency(&self, min: Duration, max: Duration) {
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         (state.latency_min, state.latency_max) = (min, max);
     }
 
     pub fn set_dns_record(&self, name: &PeerAddress, addresses: Vec<PeerAddress>) {
-        self.lock_state().names.insert(name.clone(), addresses);
+        self.0.state.lock().names.insert(name.clone(), addresses);
     }
 
     /// Adds `delay` to segments sent from now on, on the link from one host to another, in that direction.
     pub fn set_link_delay(&self, from: &str, to: &str, delay: Duration) {
-        self.lock_state().delays.insert((from.into(), to.into()), delay);
+        self.0.state.lock().delays.insert((from.into(), to.into()), delay);
     }
 
     /// Limits the bandwidth of the link from one host to another, in that direction, across all its connections.
     /// `None`: unlimited.
     pub fn set_link_bandwidth(&self, from: &str, to: &str, bytes_per_second: Option<u32>) {
         let link = (from.into(), to.into());
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         match bytes_per_second {
             Some(bytes_per_second) => {
                 let free_at = Instant::now();
@@ -138,7 +139,7 @@ impl SimNetwork {
     }
 
     pub fn cut_link(&self, from: &str, to: &str) {
-        self.lock_state().cuts.entry((from.into(), to.into())).or_insert_with(Instant::now);
+        self.0.state.lock().cuts.entry((from.into(), to.into())).or_insert_with(Instant::now);
         self.wake_all_pipes();
     }
 
@@ -149,19 +150,19 @@ impl SimNetwork {
     }
 
     pub fn heal_link(&self, from: &str, to: &str) {
-        self.lock_state().cuts.remove(&(from.into(), to.into()));
+        self.0.state.lock().cuts.remove(&(from.into(), to.into()));
         self.wake_all_pipes();
     }
 
     pub fn heal_all(&self) {
-        self.lock_state().cuts.clear();
+        self.0.state.lock().cuts.clear();
         self.wake_all_pipes();
     }
 
     /// Takes a host's listeners and connections away at once, as when its process is killed. It
     /// may listen and connect again.
     pub fn crash_host(&self, host: &str) {
-        self.lock_state().listeners.retain(|address, _| host_of(address) != host);
+        self.0.state.lock().listeners.retain(|address, _| host_of(address) != host);
         self.reset_connections(|one, other| one == host || other == host);
     }
 
@@ -172,28 +173,24 @@ impl SimNetwork {
 
     fn reset_connections(&self, which: impl Fn(&str, &str) -> bool) {
         let of = |pipes: &&[Arc<SimPipe>; 2]| which(&pipes[0].from, &pipes[0].to);
-        let connections: Vec<_> = self.lock_state().connections.iter().filter(of).cloned().collect();
+        let connections: Vec<_> = self.0.state.lock().connections.iter().filter(of).cloned().collect();
         connections.iter().flatten().for_each(|pipe| pipe.reset());
     }
 
     fn break_connection(&self, pipe: &Arc<SimPipe>) {
         let of = |pipes: &&[Arc<SimPipe>; 2]| pipes.iter().any(|one| Arc::ptr_eq(one, pipe));
-        let connection = self.lock_state().connections.iter().find(of).cloned();
+        let connection = self.0.state.lock().connections.iter().find(of).cloned();
         connection.iter().flatten().for_each(|pipe| pipe.reset());
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, SimNetworkState> {
-        self.0.state.lock().expect("no step under this lock panics")
-    }
-
     fn wake_all_pipes(&self) {
-        let connections = self.lock_state().connections.clone();
+        let connections = self.0.state.lock().connections.clone();
         connections.iter().flatten().for_each(|pipe| pipe.wake());
         self.0.healed.notify_waiters();
     }
 
     fn random_latency(&self, from: &str, to: &str) -> Duration {
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         let (min, max) = (state.latency_min, state.latency_max);
         let delay = find_link(&state.delays, from, to).copied().unwrap_or_default();
         state.random.random_range(min..=max) + delay
@@ -202,7 +199,7 @@ impl SimNetwork {
     /// Returns when a segment that is sent now has left.
     fn departure_time(&self, from: &str, to: &str, bytes: usize) -> Instant {
         let now = Instant::now();
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         let Some(link) = find_link(&mut state.bandwidth_limits, from, to) else { return now };
         let takes = Duration::from_secs_f64(bytes as f64 / f64::from(link.bytes_per_second));
         link.free_at = link.free_at.max(now) + takes;
@@ -214,7 +211,7 @@ impl SimNetwork {
     }
 
     fn cut_since(&self, from: &str, to: &str) -> Option<Instant> {
-        find_link(&self.lock_state().cuts, from, to).copied()
+        find_link(&self.0.state.lock().cuts, from, to).copied()
     }
 
     fn is_cut(&self, one: &str, other: &str) -> bool {
@@ -224,7 +221,7 @@ impl SimNetwork {
     /// Makes a connection, and returns the ends of the dialler and of the acceptor.
     fn create_connection(&self, dialler: &str, acceptor: &str) -> (PeerStream, PeerStream) {
         let (there, back) = (SimPipe::new(dialler, acceptor), SimPipe::new(acceptor, dialler));
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         state.connections.retain(|pipes| !pipes.iter().all(|pipe| pipe.is_closed()));
         state.connections.push([Arc::clone(&there), Arc::clone(&back)]);
         drop(state);
@@ -252,11 +249,11 @@ impl SimNetwork {
 
 impl PeerNetwork for SimHostNetwork {
     fn nonce(&self) -> io::Result<Nonce> {
-        Ok(self.fabric.lock_state().random.random())
+        Ok(self.fabric.0.state.lock().random.random())
     }
 
     fn resolve<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Vec<PeerAddress>>> {
-        let named = self.fabric.lock_state().names.get(address).cloned();
+        let named = self.fabric.0.state.lock().names.get(address).cloned();
         Box::pin(std::future::ready(Ok(named.unwrap_or_else(|| vec![address.clone()]))))
     }
 
@@ -267,7 +264,7 @@ impl PeerNetwork for SimHostNetwork {
             linked.map_err(|_late| io::Error::from(io::ErrorKind::TimedOut))?;
             let there = self.fabric.random_latency(&self.host, to);
             sleep(there + self.fabric.random_latency(to, &self.host)).await;
-            let listener = self.fabric.lock_state().listeners.get(&address.0).cloned();
+            let listener = self.fabric.0.state.lock().listeners.get(&address.0).cloned();
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             let listener = listener.ok_or_else(refused)?;
             let (ours, theirs) = self.fabric.create_connection(&self.host, to);
@@ -288,7 +285,7 @@ impl SimNetwork {
         if host_of(&address.0) != host {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let mut state = self.lock_state();
+        let mut state = self.0.state.lock();
         let address = if address.0.ends_with(":0") {
             state.next_port += 1;
             PeerAddress(format!("{host}:{}", state.next_port))

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
 use steadfast_codec::limits::{SIM_PIPE_BYTES, SIM_SEGMENT_BYTES};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -51,12 +52,8 @@ impl SimPipe {
         Arc::new(Self { from: from.into(), to: to.into(), state: Mutex::default() })
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, SimPipeState> {
-        self.state.lock().expect("no step under this lock panics")
-    }
-
     pub(super) fn reset(&self) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.reset = true;
         state.segments.clear();
         state.bytes = 0;
@@ -65,12 +62,12 @@ impl SimPipe {
 
     /// Wakes both ends: a link was cut or healed.
     pub(super) fn wake(&self) {
-        self.lock_state().wake();
+        self.state.lock().wake();
     }
 
     /// Whether nothing will happen in it any more.
     pub(super) fn is_closed(&self) -> bool {
-        let state = self.lock_state();
+        let state = self.state.lock();
         state.reset || (state.finished && state.segments.is_empty())
     }
 }
@@ -84,7 +81,7 @@ impl AsyncWrite for SimPipeWriter {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let SimPipe { from, to, .. } = &*self.pipe;
         let latency = self.fabric.random_latency(from, to);
-        let mut state = self.pipe.lock_state();
+        let mut state = self.pipe.state.lock();
         if state.reset || state.finished {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -96,7 +93,7 @@ impl AsyncWrite for SimPipeWriter {
         // Meanwhile nobody else writes, so the room can only grow.
         drop(state);
         let arrives = self.fabric.departure_time(from, to, count) + latency;
-        let mut state = self.pipe.lock_state();
+        let mut state = self.pipe.state.lock();
         // Segments do not overtake each other.
         let arrives = state.segments.back().map_or(arrives, |last| last.arrives.max(arrives));
         let bytes = Bytes::copy_from_slice(&bytes[..count]);
@@ -111,7 +108,7 @@ impl AsyncWrite for SimPipeWriter {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.pipe.lock_state();
+        let mut state = self.pipe.state.lock();
         state.finished = true;
         state.wake();
         Poll::Ready(Ok(()))
@@ -120,7 +117,7 @@ impl AsyncWrite for SimPipeWriter {
 
 impl Drop for SimPipeWriter {
     fn drop(&mut self) {
-        let mut state = self.pipe.lock_state();
+        let mut state = self.pipe.state.lock();
         state.finished = true;
         state.wake();
     }
@@ -148,7 +145,7 @@ impl AsyncRead for SimPipeReader {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let cut_since = self.fabric.cut_since(&self.pipe.from, &self.pipe.to);
         let pipe = Arc::clone(&self.pipe);
-        let mut state = pipe.lock_state();
+        let mut state = pipe.state.lock();
         if state.reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }

@@ -3,9 +3,10 @@
 //! They are no part of the state. Only scans that are never logged use them: a node's own, and those of scripts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use steadfast_codec::types::{ClusterId, ShardId};
 use steadfast_codec::{ByteSink, Encode};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -95,15 +96,11 @@ impl ScanCursorCodec {
 
 impl ScanCursors {
     pub fn remember_resume_key(&self, cursor: u64, key: &[u8]) {
-        self.lock().remember_resume_key(cursor, key);
+        self.0.lock().remember_resume_key(cursor, key);
     }
 
     pub fn redeem(&self, cursor: u64) -> Option<Bytes> {
-        self.lock().redeem(cursor)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ScanCursorCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().redeem(cursor)
     }
 }
 
