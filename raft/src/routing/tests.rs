@@ -6,24 +6,32 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::DecodeError;
 use steadfast_codec::types::{
-    Database, Key, LeaderTerm, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs, Value,
+    BootNumber, Database, Key, LeaderTerm, LogPosition, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch,
+    TtlMs, Value,
 };
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::tag::WriteId;
 use steadfast_state::values::zset::SortedSet;
 
+use super::cross_shard::cut::CutRequest;
+use super::cross_shard::participant::ParticipantReply;
 use super::forward::{decode_response, encode_request, encode_response};
 use super::incoming::ForwardedRequest;
+use super::leader::LeaderQuery;
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
+use super::resend::OutcomeQuery;
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency,
     RequestRefusal, ResponseHeader, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueOrType, ValueType,
 };
+use crate::replica::outcomes::WriteOutcome;
+use crate::replica::stages::StageTicket;
 
 const LEFT: Duration = Duration::from_millis(1_500);
 const STALE: FreshnessGuarantee = FreshnessGuarantee::Stale { staleness: Duration::from_millis(3) };
@@ -153,6 +161,42 @@ fn forwarded_response_encoding_is_stable() {
     assert_eq!(
         check_response_round_trip(&ClusterMapVersionRequest, &Ok(SlotMapEpoch(7))),
         hex("01 06 0000000000000007 00")
+    );
+}
+
+/// Nodes of release 0.3 send and expect these bytes.
+#[test]
+fn calls_about_leaders_outcomes_and_commits_have_stable_bytes() {
+    let position = LogPosition { term: LeaderTerm { number: 5, leader: ReplicaId::new(NodeId(2), 1) }, index: 7 };
+    let hex = |text: &str| text.replace('P', "0000000000000005 0000000200000001 0000000000000007").replace(' ', "");
+    let after_header = |bytes: Bytes| bytes[6..].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+
+    let leader = LeaderQuery(ShardId(3));
+    assert_eq!(after_header(encode_request(&leader, LEFT)), hex("12 00000003"));
+    assert_eq!(round_trip_request(&leader), Ok(ForwardedRequest::Leader(leader)));
+    assert_eq!(check_response_round_trip(&leader, &Ok(Some(position))), hex("01 12 01 P"));
+
+    let id = WriteId { node: NodeId(2), boot: BootNumber(4), sequence: 6 };
+    let query = OutcomeQuery { shard: ShardId(3), id, sent_after: position };
+    let expected = hex("11 00000003 00000002 0000000000000004 0000000000000006 P");
+    assert_eq!(after_header(encode_request(&query, LEFT)), expected);
+    assert_eq!(check_response_round_trip(&query, &Ok(WriteOutcome::NotApplied)), hex("01 11 00"));
+    assert_eq!(check_response_round_trip(&query, &Ok(WriteOutcome::Forgotten)), hex("01 11 02"));
+    let applied = ok_response(FreshnessGuarantee::Linearizable, WriteResult::executed([])).map(WriteOutcome::Applied);
+    assert!(check_response_round_trip(&query, &applied).starts_with(&hex("01 11 01 00000001 00000002")));
+
+    let probe = Bytes::from_static(&[1, 1, 0, 0, 5, 220, 19, 0, 0, 0, 3, 6]);
+    let Ok((ForwardedRequest::Participant(step), _)) = ForwardedRequest::decode(probe.clone()) else {
+        panic!("no step")
+    };
+    assert_eq!(encode_request(&step, LEFT), probe);
+    assert_eq!(check_response_round_trip(&step, &Ok(ParticipantReply::Accepted)), hex("01 13 03"));
+
+    let held = StageTicket { token: 8, position, revision: Revision(9), time: LogTime(10) };
+    assert_eq!(after_header(encode_request(&CutRequest, LEFT)), hex("14"));
+    assert_eq!(
+        check_response_round_trip(&CutRequest, &Ok(vec![(ShardId(3), held)])),
+        hex("01 14 0001 00000003 0000000000000008 P 0000000000000009 000000000000000a")
     );
 }
 
