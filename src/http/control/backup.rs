@@ -165,7 +165,7 @@ fn to_problem(app: &HttpSharedState, error: &RestoreError) -> Box<Problem> {
         return request_error_to_problem(error, ReadOrWrite::Write, &app.node.status());
     }
     if let RestoreError::OtherBackup(_) = error {
-        let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with FLUSHALL";
+        let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with `redis-cli FLUSHALL`";
         return ErrorCode::RestoreRefused.with_hint(error.to_string(), hint);
     }
     ErrorCode::RestoreRefused.with_detail(error.to_string())
