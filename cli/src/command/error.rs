@@ -98,8 +98,8 @@ impl CliError {
         match self {
             Self::Client(error) => return advice::hint_for_error(error),
             Self::Import { .. } => {
-                "fix the error, then repeat the command with --resume; standard input cannot be \
-                 resumed, so import it again from a file"
+                "fix the error, then repeat the command with --resume; if the input was a pipe, \
+                 import it again from the start"
             }
             Self::PartlyDeleted { .. } => "the same command deletes the rest",
             Self::Unchanged { .. } | Self::NotAppeared { .. } => "repeat the command to wait again",
