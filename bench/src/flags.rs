@@ -13,7 +13,7 @@ use steadfast_cli::command::GlobalCliOptions;
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadSpec, LoadStopCondition};
 use crate::report::{LoadReport, format_progress_line, page};
-use crate::target::{LoadEndpointsAndLeaders, LoadRoutingMode, load_tls_config};
+use crate::target::{LoadRoutingMode, LoadTarget, load_tls_config};
 use crate::units::{self, format_with_commas};
 use crate::wire::{LoadProtocol, LoadRequestOptions, memcached};
 
@@ -141,13 +141,7 @@ impl LoadFlags {
             return Err(BenchError::usage("etcd-grpc supports no TLS, token or pipeline", "use --protocol etcd"));
         }
         let tls = wants_tls.then(|| load_tls_config(ca, cert)).transpose()?;
-        let target = LoadEndpointsAndLeaders::from_probed_endpoints(
-            &self.named,
-            defaults,
-            tls.as_ref(),
-            self.route,
-            &load.options,
-        )?;
+        let target = LoadTarget::from_probed_endpoints(&self.named, defaults, tls.as_ref(), self.route, &load.options)?;
         let is_live = !globals.quiet && std::io::stderr().is_terminal();
         if 0.0 < self.reads && !self.no_fill {
             if is_live {

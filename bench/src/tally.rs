@@ -21,15 +21,16 @@ pub(crate) struct LoadTally {
     pub(crate) writes: Histogram<u64>,
     /// Reads that found no key, where that is allowed.
     pub(crate) misses: u64,
-    pub(crate) failures: BTreeMap<String, FailureCountWithExample>,
+    pub(crate) failures: BTreeMap<String, FailureTally>,
     /// Correct responses before the measurement began.
     pub(crate) warm_up_count: u64,
     /// When the last measured response arrived.
     pub(crate) last_response: Nanos,
 }
 
+/// How often one kind of failure happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FailureCountWithExample {
+pub(crate) struct FailureTally {
     pub(crate) count: u64,
     /// The first failure's message.
     pub(crate) example: String,
@@ -137,6 +138,6 @@ mod tests {
         }
         assert_eq!(tally.failure_count(), 300);
         assert_eq!(tally.failures.len(), FAILURE_KINDS_MAX + 1);
-        assert_eq!(tally.failures["0"], FailureCountWithExample { count: 3, example: "first".to_owned() });
+        assert_eq!(tally.failures["0"], FailureTally { count: 3, example: "first".to_owned() });
     }
 }

@@ -46,8 +46,9 @@ pub(crate) struct ServerEndpoint {
     pub(crate) tls: Option<Arc<ClientConfig>>,
 }
 
+/// The servers that a load is sent to.
 #[derive(Debug)]
-pub(crate) struct LoadEndpointsAndLeaders {
+pub(crate) struct LoadTarget {
     pub(crate) endpoints: Vec<ServerEndpoint>,
     /// `None` unless requests are routed to leaders.
     pub(crate) leaders: Option<SlotLeaders>,
@@ -195,7 +196,7 @@ impl ServerEndpoint {
     }
 }
 
-impl LoadEndpointsAndLeaders {
+impl LoadTarget {
     /// Uses the endpoints in `typed`, which must all respond, or else those of `defaults` that do.
     pub(crate) fn from_probed_endpoints(
         typed: &[String],

@@ -7,17 +7,17 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use steadfast_jepsen::checker::{CheckerSettings, CheckerVerdict, CheckerVerdictWithEvidence, check_history};
+use steadfast_jepsen::checker::{CheckerFinding, CheckerSettings, CheckerVerdict, check_history};
 use steadfast_jepsen::history::{
     HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, InvokeCompletionPairer,
-    JepsenOpFunction, ListStep, ObservedTermAndLeader, OperationHistory,
+    JepsenOpFunction, ListStep, ObservedTerm, OperationHistory,
 };
 
 const OPERATIONS: u64 = 1_000_000;
 const CLIENTS: u64 = 50;
 const KEYS: u64 = 100;
 
-type ValueAndVersion = Option<(u64, u64)>;
+type RegisterState = Option<(u64, u64)>;
 
 fn make_event(
     index: u64,
@@ -34,7 +34,7 @@ fn make_event(
 /// Simulates `count` operations: clients invoke in turn, and the oldest pending operation completes.
 fn simulate_history(count: u64, claims: bool) -> OperationHistory {
     let mut pairing = InvokeCompletionPairer::default();
-    let mut state: Vec<ValueAndVersion> = vec![None; usize::try_from(KEYS).expect("a few")];
+    let mut state: Vec<RegisterState> = vec![None; usize::try_from(KEYS).expect("a few")];
     let mut processes: Vec<u64> = (0..CLIENTS).collect();
     let (mut index, mut applied, mut fresh, mut random) = (0, 0, CLIENTS, 1_u64);
     for round in 0..count / CLIENTS {
@@ -58,7 +58,7 @@ fn simulate_history(count: u64, claims: bool) -> OperationHistory {
                 shard: Some(1),
                 revision: stored.map(|(_, revision)| revision).filter(|_| claims),
                 applied: claims.then_some(applied),
-                term: Some(ObservedTermAndLeader { number: 1, node: 1 }),
+                term: Some(ObservedTerm { number: 1, node: 1 }),
                 log_time_ms: Some(applied),
                 ..HistoryEventPayload::default()
             };
@@ -118,7 +118,7 @@ fn main() {
         let results = check_history(&history, &CheckerSettings::default());
         let took = began.elapsed();
         println!("{} operations {how}: {took:?}", history.operations.len());
-        for CheckerVerdictWithEvidence { checker, verdict, evidence } in results.findings {
+        for CheckerFinding { checker, verdict, evidence } in results.findings {
             println!("  {checker:12} {:8} {evidence}", verdict.as_str());
             assert!(!matches!(verdict, CheckerVerdict::Invalid(_)), "a correct cluster was played");
         }

@@ -23,7 +23,7 @@ pub(crate) struct JepsenClusterObserver {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NodeIdAndEndpointIndex {
+pub(crate) struct ObservedNode {
     pub(crate) node: u32,
     pub(crate) endpoint_index: usize,
 }
@@ -67,20 +67,20 @@ impl JepsenClusterObserver {
     }
 
     /// Returns the node that leads a shard: of several that say so the one in the highest term.
-    pub(crate) async fn find_leader(&self, shard: u32) -> Option<NodeIdAndEndpointIndex> {
+    pub(crate) async fn find_leader(&self, shard: u32) -> Option<ObservedNode> {
         self.find_by_role(shard, Role::Leader).await
     }
 
     /// Returns a node that follows whoever leads a shard, as far as nodes know, in the highest term.
-    pub(crate) async fn find_follower(&self, shard: u32) -> Option<NodeIdAndEndpointIndex> {
+    pub(crate) async fn find_follower(&self, shard: u32) -> Option<ObservedNode> {
         self.find_by_role(shard, Role::Follower).await
     }
 
-    async fn find_by_role(&self, shard: u32, role: Role) -> Option<NodeIdAndEndpointIndex> {
+    async fn find_by_role(&self, shard: u32, role: Role) -> Option<ObservedNode> {
         let views = self.fetch_views().await;
         let found = views.iter().filter_map(|(place, view)| {
             let seen = view.shards.iter().find(|it| it.id == shard && it.role == role)?;
-            Some((parse_term(&seen.term), NodeIdAndEndpointIndex { node: view.node?, endpoint_index: *place }))
+            Some((parse_term(&seen.term), ObservedNode { node: view.node?, endpoint_index: *place }))
         });
         found.max().map(|(_, found)| found)
     }

@@ -18,13 +18,13 @@ use crate::workload::WorkloadProtocol;
 
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
-pub(crate) struct ProbedHostAndServerBinary {
+pub(crate) struct HarnessSetup {
     pub(crate) environment: JepsenEnvironmentKind,
     pub(crate) support: UnsupportedFaultReasons,
     pub(crate) program: PathBuf,
 }
 
-impl ProbedHostAndServerBinary {
+impl HarnessSetup {
     pub(crate) fn why_unsupported(&self, nemesis: FaultKind) -> Option<String> {
         self.support.why_unsupported(nemesis, self.environment)
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
-use crate::checker::{CheckerResults, CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerResults, CheckerVerdict, CounterExample};
 use crate::history::{
     BankAccount, FaultInterval, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ListStep,
     OperationHistory, collect_fault_intervals,
@@ -115,7 +115,7 @@ fn render_checker_results(results: &CheckerResults) -> String {
 fn render_violation(
     history: &OperationHistory,
     faults: &[FaultInterval],
-    finding: &CheckerVerdictWithEvidence,
+    finding: &CheckerFinding,
     found: &CounterExample,
 ) -> String {
     let key = found.key.as_ref().map_or_else(String::new, |key| format!("{}: ", escape_html(key)));

@@ -29,12 +29,12 @@ use crate::checker::coverage::JepsenCoverageMinimums;
 use crate::env::node::TestNodeProcess;
 use crate::env::{self, JepsenEnvironmentKind, JepsenEnvironmentSpec, TestEnvironment, TestEnvironmentError};
 use crate::history::HistoryRecorder;
-use crate::nemesis::driver::{FaultTriedAndEffectiveCounts, NemesisDriver};
+use crate::nemesis::driver::{FaultTally, NemesisDriver};
 use crate::nemesis::inject::run_leader_transfer_schedule;
 use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, SPARE_MACHINES};
 use crate::observer::{JepsenClusterObserver, ReplicaHashPoller};
-use crate::probe::ProbedHostAndServerBinary;
+use crate::probe::HarnessSetup;
 use crate::workload::{
     self, CACHE_BYTES_MAX, JepsenNodeEndpoints, OkFailInfoCounters, WorkloadContext, WorkloadKind, WorkloadProtocol,
 };
@@ -79,7 +79,7 @@ pub(crate) struct TestRunOptions {
     pub(crate) workload: WorkloadKind,
     pub(crate) protocol: WorkloadProtocol,
     pub(crate) nemeses: Vec<FaultKind>,
-    pub(crate) setup: ProbedHostAndServerBinary,
+    pub(crate) setup: HarnessSetup,
     pub(crate) nodes: u32,
     pub(crate) shards: u32,
     pub(crate) concurrency: usize,
@@ -114,7 +114,7 @@ pub(crate) struct TestRunOutcome {
     pub(crate) info: u64,
     /// How often each kind of fault was attempted and took effect.
     #[serde(skip_deserializing)]
-    pub(crate) faults: BTreeMap<&'static str, FaultTriedAndEffectiveCounts>,
+    pub(crate) faults: BTreeMap<&'static str, FaultTally>,
     /// Kinds of faults that could not be done here, and why.
     #[serde(skip_deserializing)]
     pub(crate) skipped: BTreeMap<&'static str, String>,
@@ -141,7 +141,7 @@ impl TestRunOutcome {
 
 impl TestRunOptions {
     /// Three nodes, ten seconds, no faults.
-    pub(crate) fn new(setup: ProbedHostAndServerBinary, workload: WorkloadKind, seed: u64, folder: PathBuf) -> Self {
+    pub(crate) fn new(setup: HarnessSetup, workload: WorkloadKind, seed: u64, folder: PathBuf) -> Self {
         Self {
             workload,
             protocol: workload.default_protocol(),
@@ -546,7 +546,7 @@ pub(crate) async fn run_on_existing_cluster(
         let ends = Instant::now() + options.time;
         let (tried, bit) = run_leader_transfer_schedule(&schedule, &observer, &client, &recorder).await;
         if 0 < tried {
-            outcome.faults.insert(FaultKind::Transfer.name(), FaultTriedAndEffectiveCounts { tried, bit });
+            outcome.faults.insert(FaultKind::Transfer.name(), FaultTally { tried, bit });
         }
         tokio::time::sleep_until(ends).await;
         WorkloadKind::stop_clients(&shared, clients).await;
@@ -621,7 +621,7 @@ mod tests {
 
     fn required_coverage(nemeses: &[FaultKind], seconds: u64) -> JepsenCoverageMinimums {
         let (support, program) = (UnsupportedFaultReasons::default(), "/nowhere".into());
-        let setup = ProbedHostAndServerBinary { environment: JepsenEnvironmentKind::Local, support, program };
+        let setup = HarnessSetup { environment: JepsenEnvironmentKind::Local, support, program };
         let options = TestRunOptions::new(setup, WorkloadKind::Set, 1, "/nowhere".into());
         let options = TestRunOptions { nemeses: nemeses.to_vec(), shards: 1, ..options };
         let usable: Vec<_> = nemeses.iter().copied().filter(|it| !it.needs_private_disk()).collect();

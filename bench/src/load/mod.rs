@@ -26,7 +26,7 @@ use crate::error::BenchError;
 use crate::keys::{KeyGenerator, SequentialKeys, ZipfSampler};
 use crate::machine::{self, MachineBusyIdleCpuTimes};
 use crate::tally::LoadTally;
-use crate::target::LoadEndpointsAndLeaders;
+use crate::target::LoadTarget;
 use crate::units::{self, format_with_commas};
 use crate::wire::etcd_grpc::EtcdGrpcCodec;
 use crate::wire::{LoadProtocol, LoadRequestCodec, LoadRequestOptions};
@@ -136,7 +136,7 @@ impl LoadSpec {
     pub(crate) fn prefill(
         &self,
         range: Range<u64>,
-        target: &LoadEndpointsAndLeaders,
+        target: &LoadTarget,
         stop: &AtomicBool,
     ) -> Result<LoadResult, BenchError> {
         let count = range.end - range.start;
@@ -171,7 +171,7 @@ impl LoadSpec {
     /// Runs the load on `target` until it ends or `stop` is set. `watch` receives each sample.
     pub(crate) fn run(
         &self,
-        target: &LoadEndpointsAndLeaders,
+        target: &LoadTarget,
         stop: &AtomicBool,
         mut watch: impl FnMut(&TimeSeriesPoint),
     ) -> Result<LoadResult, BenchError> {
@@ -338,7 +338,7 @@ impl<'a> LoadTimeSeriesSampler<'a> {
     /// Adds a point for the last interval, and refreshes the routing.
     fn sample_and_refresh_leaders(
         &mut self,
-        target: &LoadEndpointsAndLeaders,
+        target: &LoadTarget,
         shape: &LoadRequestOptions,
         watch: &mut impl FnMut(&TimeSeriesPoint),
     ) {
@@ -405,7 +405,7 @@ mod tests {
     }
 
     /// The server ends with the test's process.
-    fn spawn_mock_redis(quirk: MockServerFault) -> (LoadEndpointsAndLeaders, MockRedisStore) {
+    fn spawn_mock_redis(quirk: MockServerFault) -> (LoadTarget, MockRedisStore) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("it has one");
         let store = MockRedisStore::default();
@@ -418,8 +418,7 @@ mod tests {
         });
         let endpoint = ServerEndpoint { name: address.to_string(), address, tls: None };
         (
-            LoadEndpointsAndLeaders::with_routing(vec![endpoint], LoadRoutingMode::Any, &default_options())
-                .expect("no questions"),
+            LoadTarget::with_routing(vec![endpoint], LoadRoutingMode::Any, &default_options()).expect("no questions"),
             store,
         )
     }
@@ -511,12 +510,12 @@ mod tests {
     }
 
     #[track_caller]
-    fn run_load(load: &LoadSpec, target: &LoadEndpointsAndLeaders) -> LoadResult {
+    fn run_load(load: &LoadSpec, target: &LoadTarget) -> LoadResult {
         load.run(target, &AtomicBool::new(false), |_| {}).expect("it runs")
     }
 
     #[track_caller]
-    fn prefill_target(target: &LoadEndpointsAndLeaders) -> LoadResult {
+    fn prefill_target(target: &LoadTarget) -> LoadResult {
         default_load().prefill(0..500, target, &AtomicBool::new(false)).expect("all are written")
     }
 

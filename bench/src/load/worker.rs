@@ -18,7 +18,7 @@ use super::pace::{LoadPacingSchedule, SocketPoller, TIMER_TOKEN};
 use crate::clock::{self, MILLISECOND, Nanos};
 use crate::keys::KeyGenerator;
 use crate::tally::LoadTally;
-use crate::target::LoadEndpointsAndLeaders;
+use crate::target::LoadTarget;
 use crate::units;
 use crate::wire::{
     ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
@@ -30,7 +30,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LoadWorkerConfig<'a> {
-    pub(super) target: &'a LoadEndpointsAndLeaders,
+    pub(super) target: &'a LoadTarget,
     /// One for each server.
     pub(super) codecs: &'a [LoadRequestCodec],
     pub(super) pipeline_depth: usize,

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::clock;
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition, TimeSeriesPoint};
 use crate::machine;
-use crate::target::{LoadEndpointsAndLeaders, LoadRoutingMode};
+use crate::target::{LoadRoutingMode, LoadTarget};
 use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
 use crate::wire::LoadProtocol;
 
@@ -33,9 +33,9 @@ pub(crate) struct LoadReport {
     /// From the end of the warm-up to the last answer.
     pub(crate) seconds: f64,
     pub(crate) interrupted: bool,
-    pub(crate) reads: ThroughputAndLatencySummary,
-    pub(crate) writes: ThroughputAndLatencySummary,
-    pub(crate) all: ThroughputAndLatencySummary,
+    pub(crate) reads: ResponseSummary,
+    pub(crate) writes: ResponseSummary,
+    pub(crate) all: ResponseSummary,
     /// Reads that found no key, where that may be. They are among the reads.
     pub(crate) absent: u64,
     pub(crate) failures: Vec<LoadFailureSummary>,
@@ -66,7 +66,7 @@ pub(crate) struct ReportedLoadParameters {
 
 /// Correct responses of a kind.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct ThroughputAndLatencySummary {
+pub(crate) struct ResponseSummary {
     pub(crate) count: u64,
     pub(crate) per_second: f64,
     pub(crate) mean_us: f64,
@@ -102,7 +102,7 @@ pub(crate) struct LoadGeneratorCpuUsage {
     pub(crate) machine_busy: f64,
 }
 
-impl ThroughputAndLatencySummary {
+impl ResponseSummary {
     fn new(latencies: &Histogram<u64>, seconds: f64) -> Self {
         let at = |quantile| LatencyQuantile { quantile, us: nanos_to_micros(latencies.value_at_quantile(quantile)) };
         let steps = latencies.iter_quantiles(CURVE_STEPS);
@@ -132,7 +132,7 @@ impl ThroughputAndLatencySummary {
 }
 
 impl LoadReport {
-    pub(crate) fn new(load: &LoadSpec, target: &LoadEndpointsAndLeaders, outcome: &LoadResult) -> Self {
+    pub(crate) fn new(load: &LoadSpec, target: &LoadTarget, outcome: &LoadResult) -> Self {
         let seconds = clock::to_seconds(outcome.elapsed.max(1));
         let tally = &outcome.tally;
         let failures = tally.failures.iter().map(|(what, failure)| LoadFailureSummary {
@@ -145,9 +145,9 @@ impl LoadReport {
             load: ReportedLoadParameters::new(load, target),
             seconds,
             interrupted: outcome.is_interrupted,
-            reads: ThroughputAndLatencySummary::new(&tally.reads, seconds),
-            writes: ThroughputAndLatencySummary::new(&tally.writes, seconds),
-            all: ThroughputAndLatencySummary::new(&tally.combined_latencies(), seconds),
+            reads: ResponseSummary::new(&tally.reads, seconds),
+            writes: ResponseSummary::new(&tally.writes, seconds),
+            all: ResponseSummary::new(&tally.combined_latencies(), seconds),
             absent: tally.misses,
             failures: failures.collect(),
             generator: LoadGeneratorCpuUsage {
@@ -197,7 +197,7 @@ impl LoadReport {
 }
 
 impl ReportedLoadParameters {
-    fn new(load: &LoadSpec, target: &LoadEndpointsAndLeaders) -> Self {
+    fn new(load: &LoadSpec, target: &LoadTarget) -> Self {
         let (keys, zipf) = match &load.distribution {
             KeyDistribution::Uniform(count) => (*count, None),
             KeyDistribution::Zipf(count, exponent) => (*count, Some(*exponent)),
@@ -303,7 +303,7 @@ pub(crate) mod tests {
         };
         let mut latencies = Histogram::new_with_bounds(100, 3_600_000_000_000, 3).expect("bounds");
         (1..100_000_u64).for_each(|n| latencies.record(400_000 + n * n / 200).expect("in bounds"));
-        let all = ThroughputAndLatencySummary::new(&latencies, 10.0);
+        let all = ResponseSummary::new(&latencies, 10.0);
         LoadReport {
             version: "0.0.0",
             load: ReportedLoadParameters {
@@ -324,7 +324,7 @@ pub(crate) mod tests {
             seconds: 10.0,
             interrupted: false,
             reads: all.clone(),
-            writes: ThroughputAndLatencySummary::new(&Histogram::new(3).expect("bounds"), 10.0),
+            writes: ResponseSummary::new(&Histogram::new(3).expect("bounds"), 10.0),
             all,
             absent: 3,
             failures: vec![LoadFailureSummary {

@@ -2,7 +2,7 @@
 
 use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
-use super::{LoadReport, ThroughputAndLatencySummary};
+use super::{LoadReport, ResponseSummary};
 use crate::load::TimeSeriesPoint;
 use crate::units::{self, format_with_commas};
 
@@ -42,7 +42,7 @@ pub(crate) fn render_html_page(report: &LoadReport) -> String {
     html::render_page("steadfast bench", STYLE, &body)
 }
 
-fn format_latency_at_quantile(latencies: &ThroughputAndLatencySummary, wanted: f64) -> String {
+fn format_latency_at_quantile(latencies: &ResponseSummary, wanted: f64) -> String {
     let found = latencies.quantiles.iter().find(|it| it.quantile.total_cmp(&wanted).is_eq());
     found.map_or_else(String::new, |it| units::format_latency(units::round_to_u64(it.us * 1e3)))
 }

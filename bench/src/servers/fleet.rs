@@ -6,7 +6,7 @@ use super::spec::BenchedSystemKind;
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
 use crate::machine::ProcessUsage;
-use crate::target::{LoadEndpointsAndLeaders, LoadRoutingMode, ServerEndpoint};
+use crate::target::{LoadRoutingMode, LoadTarget, ServerEndpoint};
 use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 /// The processes of one system under test. Dropping it kills them.
@@ -33,7 +33,7 @@ impl BenchServerFleet {
         protocols: &[LoadProtocol],
         route: LoadRoutingMode,
         shape: &LoadRequestOptions,
-    ) -> Result<(LoadEndpointsAndLeaders, LoadRequestOptions), BenchError> {
+    ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
         let fits = |listener: &&FleetProtocolEndpoints| {
             protocols.contains(&listener.protocol) && listener.route.is_none_or(|only| only == route)
         };
@@ -47,7 +47,7 @@ impl BenchServerFleet {
         let route = if leads { LoadRoutingMode::Leader } else { LoadRoutingMode::Any };
         let replicas = u32::from(self.kind == BenchedSystemKind::Redis);
         let shape = LoadRequestOptions { protocol: listener.protocol, replicas, ..shape.clone() };
-        Ok((LoadEndpointsAndLeaders::with_routing(listener.endpoints.clone(), route, &shape)?, shape))
+        Ok((LoadTarget::with_routing(listener.endpoints.clone(), route, &shape)?, shape))
     }
 
     pub(crate) fn server_count(&self) -> usize {

@@ -4,8 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::{
-    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
-    LoadResponseVerdictAndLength, MalformedResponse, http,
+    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
+    ParsedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
@@ -55,7 +55,7 @@ pub(super) fn check_response(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
+) -> Result<Option<ParsedResponse>, MalformedResponse> {
     let Some(response) = http::parse_response(bytes)? else { return Ok(None) };
     let body = &*response.body;
     let verdict = if response.status != 200 {
@@ -72,7 +72,7 @@ pub(super) fn check_response(
     } else {
         LoadResponseVerdict::Correct
     };
-    Ok(Some(LoadResponseVerdictAndLength {
+    Ok(Some(ParsedResponse {
         total_bytes: response.total_bytes,
         verdict,
         closes_connection: response.closes_connection,

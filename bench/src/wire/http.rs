@@ -9,7 +9,7 @@ use steadfast_cli::api::problem::code;
 
 use super::{
     EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadRequestOptions, LoadResponseVerdict,
-    LoadResponseVerdictAndLength, MalformedResponse,
+    MalformedResponse, ParsedResponse,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits, key_digits};
 
@@ -75,7 +75,7 @@ pub(super) fn check_response(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
+) -> Result<Option<ParsedResponse>, MalformedResponse> {
     let Some(response) = parse_response(bytes)? else { return Ok(None) };
     let verdict = match (response.status, asked) {
         (200 | 201, ExpectedLoadResponseKind::Write) => LoadResponseVerdict::Correct,
@@ -86,7 +86,7 @@ pub(super) fn check_response(
         }
         _ => LoadResponseVerdict::Failed(failure_from_status(&response)),
     };
-    Ok(Some(LoadResponseVerdictAndLength {
+    Ok(Some(ParsedResponse {
         total_bytes: response.total_bytes,
         verdict,
         closes_connection: response.closes_connection,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use steadfast_cli::memcached_text::MemcachedTextReply;
 
 use super::{
-    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
-    LoadResponseVerdictAndLength, MalformedResponse, http,
+    EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
+    ParsedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
@@ -35,7 +35,7 @@ pub(super) fn check_reply(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
+) -> Result<Option<ParsedResponse>, MalformedResponse> {
     let start = |length: usize| String::from_utf8_lossy(&bytes[..length.min(40)]);
     let parsed = MemcachedTextReply::parse(bytes);
     let parsed = parsed.map_err(|error| MalformedResponse(format!("{error}: {}", start(bytes.len()))))?;
@@ -62,5 +62,5 @@ pub(super) fn check_reply(
         }
         _ => LoadResponseVerdict::Failed(LoadRequestFailure::new("an unexpected reply", start(total_bytes))),
     };
-    Ok(Some(LoadResponseVerdictAndLength { total_bytes, verdict, closes_connection: false }))
+    Ok(Some(ParsedResponse { total_bytes, verdict, closes_connection: false }))
 }

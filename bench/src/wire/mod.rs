@@ -119,8 +119,9 @@ pub(crate) struct LoadRequestFailure {
     pub(crate) example: String,
 }
 
+/// One response that the load generator has read and judged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LoadResponseVerdictAndLength {
+pub(crate) struct ParsedResponse {
     pub(crate) total_bytes: usize,
     pub(crate) verdict: LoadResponseVerdict,
     pub(crate) closes_connection: bool,
@@ -202,7 +203,7 @@ impl LoadRequestCodec {
         &self,
         bytes: &[u8],
         asked: ExpectedLoadResponseKind,
-    ) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
+    ) -> Result<Option<ParsedResponse>, MalformedResponse> {
         let is_value = |body: &[u8], key: &KeyDigits| self.value.is_expected_value_for_key(body, key);
         let response = match self.protocol {
             LoadProtocol::Http => http::check_response(bytes, asked, is_value),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict,
-    LoadResponseVerdictAndLength, MalformedResponse, http,
+    MalformedResponse, ParsedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX};
 
@@ -83,7 +83,7 @@ pub(super) fn check_reply(
     bytes: &[u8],
     asked: ExpectedLoadResponseKind,
     wire: &LoadRequestCodec,
-) -> Result<Option<LoadResponseVerdictAndLength>, MalformedResponse> {
+) -> Result<Option<ParsedResponse>, MalformedResponse> {
     let replicas = wire.replicas;
     let Some((reply, total_bytes)) = parse_reply(bytes, 0)? else { return Ok(None) };
     let verdict = match (reply, asked) {
@@ -120,7 +120,7 @@ pub(super) fn check_reply(
             LoadResponseVerdict::Failed(LoadRequestFailure::new("an unexpected reply", text))
         }
     };
-    Ok(Some(LoadResponseVerdictAndLength { total_bytes, verdict, closes_connection: false }))
+    Ok(Some(ParsedResponse { total_bytes, verdict, closes_connection: false }))
 }
 
 /// Returns the first reply and its length, or `None` if it is incomplete.

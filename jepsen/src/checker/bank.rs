@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checker::dependencies::{Dependency, DependencyGraph};
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     BankAccount, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
     OperationHistory, ReadMode,
@@ -75,7 +75,7 @@ struct BankHistory<'h> {
     violation: Option<(String, Vec<usize>)>,
 }
 
-pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerFinding> {
     let mut banks = group_by_bank(history);
     if banks.is_empty() {
         return None;
@@ -110,7 +110,7 @@ pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerVerdictWi
         sum(|bank| bank.transfers.values().filter(|it| it.has_committed()).count()),
         sum(|bank| bank.reads.len())
     );
-    Some(CheckerVerdictWithEvidence { checker: "bank", verdict, evidence })
+    Some(CheckerFinding { checker: "bank", verdict, evidence })
 }
 
 fn is_nonlinearizable_bank_read(operation: &JepsenClientOperation) -> bool {

@@ -18,7 +18,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
 };
@@ -31,7 +31,7 @@ pub(super) struct CounterHistory {
     pub(super) unknown: Vec<usize>,
 }
 
-pub(crate) fn check_counters(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_counters(history: &OperationHistory) -> Option<CheckerFinding> {
     let mut counters: BTreeMap<HistoryKeyId, CounterHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         let is_read = operation.function == JepsenOpFunction::Count;
@@ -60,7 +60,7 @@ pub(crate) fn check_counters(history: &OperationHistory) -> Option<CheckerVerdic
     }
     let count = counters.len();
     let evidence = format!("{count} counters up to {sum}, {unknown} increments of unknown outcome");
-    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "counter", verdict, evidence })
+    (count != 0).then_some(CheckerFinding { checker: "counter", verdict, evidence })
 }
 
 impl CounterHistory {

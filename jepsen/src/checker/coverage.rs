@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence};
+use crate::checker::{CheckerFinding, CheckerVerdict};
 use crate::history::{
-    FaultInterval, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
-    ObservedTermAndLeader, OperationHistory, ReadMode, collect_fault_intervals,
+    FaultInterval, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
+    OperationHistory, ReadMode, collect_fault_intervals,
 };
 
 /// The minimum coverage required.
@@ -82,7 +82,7 @@ struct JepsenCoverageCounts {
     modes: BTreeMap<ReadMode, u64>,
     /// How often each node reported a hash after the last heal.
     hashes: BTreeMap<u32, u64>,
-    terms: BTreeSet<(u32, ObservedTermAndLeader)>,
+    terms: BTreeSet<(u32, ObservedTerm)>,
 }
 
 #[derive(Debug, Default)]
@@ -91,10 +91,7 @@ struct MembershipCoverageCounts<'a> {
     hit: u64,
 }
 
-pub(crate) fn check_coverage(
-    history: &OperationHistory,
-    minima: &JepsenCoverageMinimums,
-) -> CheckerVerdictWithEvidence {
+pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverageMinimums) -> CheckerFinding {
     let counts = JepsenCoverageCounts::from_history(history);
     let leader_changes = counts.leader_changes();
     let mut missed = Vec::new();
@@ -158,7 +155,7 @@ pub(crate) fn check_coverage(
         faults.len(),
         changes.summary()
     );
-    CheckerVerdictWithEvidence { checker: "coverage", verdict, evidence }
+    CheckerFinding { checker: "coverage", verdict, evidence }
 }
 
 /// Counts definite evictions: a read missed a key written without a ttl, and no removal was invoked

@@ -3,16 +3,16 @@
 //! - all, from when it was registered until its TTL has passed since that was invoked, or a close is invoked;
 //! - none, before it is registered, if that failed, and once it was closed or was seen to have vanished.
 
-use crate::checker::{CheckerVerdictWithEvidence, Violation, check_each_key};
+use crate::checker::{CheckerFinding, Violation, check_each_key};
 use crate::history::JepsenOpFunction::{Close, LookUp, Register};
 use crate::history::{HistoryValue, JepsenClientOperation, JepsenOpOutcome, OperationHistory};
 
-pub(super) fn check_ephemeral_keys(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(super) fn check_ephemeral_keys(history: &OperationHistory) -> Option<CheckerFinding> {
     let (verdict, groups) = check_each_key(history, &[Register, LookUp, Close], check_group)?;
     let counts = history.operations.iter().filter(|it| it.function == LookUp).filter_map(found_keys);
     let (present, absent): (Vec<_>, Vec<_>) = counts.partition(|count| 0 < *count);
     let evidence = format!("{groups} groups, found {} times and missed {}", present.len(), absent.len());
-    Some(CheckerVerdictWithEvidence { checker: "ephemeral", verdict, evidence })
+    Some(CheckerFinding { checker: "ephemeral", verdict, evidence })
 }
 
 fn found_keys(look_up: &JepsenClientOperation) -> Option<u64> {

@@ -3,7 +3,7 @@
 //! That is promised only while a majority is up and the client waits out an election, so it applies to runs with
 //! `--failover`.
 
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     FaultInterval, JepsenClientOperation, JepsenOpOutcome, OperationHistory, collect_fault_intervals,
 };
@@ -11,7 +11,7 @@ use crate::history::{
 /// How long after its fault a node is excused: a client may still hold a connection to its former process.
 const RECOVERY_NS: u64 = 1_000_000_000;
 
-pub(super) fn check_failovers(history: &OperationHistory) -> CheckerVerdictWithEvidence {
+pub(super) fn check_failovers(history: &OperationHistory) -> CheckerFinding {
     let faults = collect_fault_intervals(history);
     let (mut verdict, mut spanning, mut longest_ns) = (CheckerVerdict::Valid, 0, 0);
     for (place, operation) in history.operations.iter().enumerate() {
@@ -35,7 +35,7 @@ pub(super) fn check_failovers(history: &OperationHistory) -> CheckerVerdictWithE
     }
     let evidence =
         format!("{spanning} operations at surviving nodes met a fault; the longest took {} ms", longest_ns / 1_000_000);
-    CheckerVerdictWithEvidence { checker: "failover", verdict, evidence }
+    CheckerFinding { checker: "failover", verdict, evidence }
 }
 
 fn hits_node_of(fault: &FaultInterval, operation: &JepsenClientOperation) -> bool {

@@ -23,7 +23,7 @@ use crate::checker::solvers::{
     LinearizationSearchBudget, LinearizationSearchResult, WitnessOrderError, ZoneLinearizabilityResult, check_by_zones,
     search_linearization, verify_claimed_order,
 };
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     HistoryEventPayload, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
     OperationHistory, ReadMode, Stopwatch,
@@ -114,7 +114,7 @@ pub(crate) fn check_linearizability(
     registers: &[RegisterHistory],
     leases: bool,
     budget: LinearizationSearchBudget,
-) -> (CheckerVerdictWithEvidence, Vec<CounterExample>) {
+) -> (CheckerFinding, Vec<CounterExample>) {
     let watch = Stopwatch::start();
     let mut verdict = find_downgraded_read(history, leases).map_or(CheckerVerdict::Valid, CheckerVerdict::Invalid);
     let mut tally = LinearizabilitySolverStats::default();
@@ -148,7 +148,7 @@ pub(crate) fn check_linearizability(
         verdict = verdict.most_severe(CheckerVerdict::Unknown("there is nothing to check".to_owned()));
     }
     let checker = if leases { "lease" } else { "linearizable" };
-    (CheckerVerdictWithEvidence { checker, verdict, evidence: tally.summary() }, false_claims)
+    (CheckerFinding { checker, verdict, evidence: tally.summary() }, false_claims)
 }
 
 #[derive(Default)]

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::checker::counter::CounterHistory;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
 };
@@ -27,11 +27,11 @@ struct ListHistory {
     observers: Vec<usize>,
 }
 
-pub(crate) fn check_append_lists(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_append_lists(history: &OperationHistory) -> Option<CheckerFinding> {
     check_lists_with(history, "append", [JepsenOpFunction::Append, JepsenOpFunction::Range], ListHistory::check_appends)
 }
 
-pub(crate) fn check_queues(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_queues(history: &OperationHistory) -> Option<CheckerFinding> {
     check_lists_with(history, "queue", [JepsenOpFunction::Enqueue, JepsenOpFunction::Dequeue], ListHistory::check_queue)
 }
 
@@ -41,7 +41,7 @@ fn check_lists_with(
     checker: &'static str,
     functions: [JepsenOpFunction; 2],
     judge: fn(&ListHistory, &[JepsenClientOperation]) -> Result<usize, ListViolation>,
-) -> Option<CheckerVerdictWithEvidence> {
+) -> Option<CheckerFinding> {
     let (mut lists, mut unknown) = (BTreeMap::<HistoryKeyId, ListHistory>::new(), 0);
     for (place, operation) in history.operations.iter().enumerate() {
         let is_ours = functions.contains(&operation.function);
@@ -62,7 +62,7 @@ fn check_lists_with(
     let verdict = verdicts.reduce(CheckerVerdict::most_severe)?;
     let (keys, items) = (lists.len(), lists.values().map(|it| it.pushes.len()).sum::<usize>());
     let evidence = format!("{items} items in {keys} lists, {unknown} operations of unknown outcome");
-    Some(CheckerVerdictWithEvidence { checker, verdict, evidence })
+    Some(CheckerFinding { checker, verdict, evidence })
 }
 
 fn result_value(operation: &JepsenClientOperation) -> Option<&HistoryValue> {

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CheckerVerdictWithEvidence, Violation, check_each_key};
+use crate::checker::{CheckerFinding, Violation, check_each_key};
 use crate::history::JepsenOpFunction::{Acquire, Observe, Release};
 use crate::history::{HistoryValue, JepsenClientOperation, OperationHistory};
 
@@ -19,14 +19,14 @@ struct Sighting {
     grant: Option<(u64, u64)>,
 }
 
-pub(super) fn check_locks(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(super) fn check_locks(history: &OperationHistory) -> Option<CheckerFinding> {
     let (verdict, locks) = check_each_key(history, &[Acquire, Release, Observe], check_lock)?;
     let succeeded =
         |function| history.operations.iter().filter(|it| it.function == function && it.ok_payload().is_some()).count();
     let [grants, releases, observations] = [Acquire, Release, Observe].map(succeeded);
     let evidence =
         format!("{locks} locks, {grants} grants, {releases} held until released, {observations} observations");
-    Some(CheckerVerdictWithEvidence { checker: "lock", verdict, evidence })
+    Some(CheckerFinding { checker: "lock", verdict, evidence })
 }
 
 fn check_lock(operations: &[(usize, &JepsenClientOperation)]) -> Result<(), Violation> {

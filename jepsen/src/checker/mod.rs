@@ -43,7 +43,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::history::{HistoryValue as Seen, JepsenClientOperation, JepsenOpFunction, OperationHistory};
+use crate::history::{HistoryValue, JepsenClientOperation, JepsenOpFunction, OperationHistory};
 
 mod bank;
 mod counter;
@@ -97,7 +97,7 @@ pub struct CounterExample {
 
 /// A verdict, and what it rests on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckerVerdictWithEvidence {
+pub struct CheckerFinding {
     pub checker: &'static str,
     pub verdict: CheckerVerdict,
     /// Supporting counts, for people.
@@ -196,7 +196,7 @@ impl Default for CheckerSettings {
 pub struct CheckerResults {
     /// The most severe verdict.
     pub verdict: CheckerVerdict,
-    pub findings: Vec<CheckerVerdictWithEvidence>,
+    pub findings: Vec<CheckerFinding>,
 }
 
 pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> CheckerResults {
@@ -259,7 +259,7 @@ impl CheckerResults {
     }
 }
 
-fn finding_json(history: &OperationHistory, finding: &CheckerVerdictWithEvidence) -> Value {
+fn finding_json(history: &OperationHistory, finding: &CheckerFinding) -> Value {
     let mut json = json!({
         "checker": finding.checker,
         "verdict": finding.verdict.as_str(),
@@ -303,7 +303,7 @@ fn operation_json(history: &OperationHistory, operation: &JepsenClientOperation)
     set("error", json!(operation.error()));
     set("type", json!(operation.outcome.completion_type()));
     if let Some(response) = operation.ok_payload() {
-        let whole = matches!(response.value, Seen::Many(_));
+        let whole = matches!(response.value, HistoryValue::Many(_));
         if operation.function.returns_value() && !whole {
             json["value"] = json!(response.value);
         }

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, Violation, check_each_key};
+use crate::checker::{CheckerFinding, CheckerVerdict, Violation, check_each_key};
 use crate::history::JepsenOpFunction::{NearRead, Write};
 use crate::history::{HistoryValue, JepsenClientOperation, JepsenOpOutcome, OperationHistory};
 
-pub(super) fn check_near_caches(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(super) fn check_near_caches(history: &OperationHistory) -> Option<CheckerFinding> {
     let reads = || history.operations.iter().filter(|it| it.function == NearRead);
     reads().next()?;
     let (mut verdict, keys) = check_each_key(history, &[NearRead, Write], check_key)?;
@@ -22,7 +22,7 @@ pub(super) fn check_near_caches(history: &OperationHistory) -> Option<CheckerVer
         verdict = verdict.most_severe(CheckerVerdict::Unknown("no read was a local hit".to_owned()));
     }
     let evidence = format!("{keys} keys, {} reads, {hits} local hits", answers().count());
-    Some(CheckerVerdictWithEvidence { checker: "near-cache", verdict, evidence })
+    Some(CheckerFinding { checker: "near-cache", verdict, evidence })
 }
 
 fn check_key(operations: &[(usize, &JepsenClientOperation)]) -> Result<(), Violation> {

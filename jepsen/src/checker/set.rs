@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory, ReadMode,
 };
@@ -62,7 +62,7 @@ struct SetReadPageBounds {
 
 type SetElementsByValue<'h> = BTreeMap<u64, SetElementHistory<'h>>;
 
-pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerFinding> {
     let mut elements = collect_elements(history);
     let readings = collect_reads(history);
     if elements.is_empty() && readings.is_empty() {
@@ -107,7 +107,7 @@ pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerVerdictWith
     let pages = readings.iter().filter(|reading| reading.page.is_some()).count();
     let evidence =
         format!("{} elements, {} readings, {pages} pages of lists{wrong}", elements.len(), readings.len() - pages);
-    Some(CheckerVerdictWithEvidence { checker: "set", verdict, evidence })
+    Some(CheckerFinding { checker: "set", verdict, evidence })
 }
 
 fn collect_elements(history: &OperationHistory) -> SetElementsByValue<'_> {

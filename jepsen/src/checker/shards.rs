@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
-    HistoryEventPayload, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTermAndLeader,
+    HistoryEventPayload, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
     OperationHistory, ReadMode,
 };
 
@@ -23,10 +23,7 @@ use crate::history::{
 /// 4. a failed compare-and-swap reports a version other than the expected one.
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
-pub(crate) fn check_revision_claims(
-    history: &OperationHistory,
-    false_claims: Vec<CounterExample>,
-) -> CheckerVerdictWithEvidence {
+pub(crate) fn check_revision_claims(history: &OperationHistory, false_claims: Vec<CounterExample>) -> CheckerFinding {
     use JepsenOpFunction::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
     let mut mutations: BTreeMap<(u32, u64), usize> = BTreeMap::new();
     let mut found = false_claims;
@@ -66,7 +63,7 @@ pub(crate) fn check_revision_claims(
         None => CheckerVerdict::Valid,
     };
     let wrong = if count == 0 { String::new() } else { format!("; wrong: {count}") };
-    CheckerVerdictWithEvidence { checker: "certificate", verdict, evidence: format!("{claims} revisions{wrong}") }
+    CheckerFinding { checker: "certificate", verdict, evidence: format!("{claims} revisions{wrong}") }
 }
 
 /// The version that a compare-and-swap expected; `None`: no key. If unspecified, a version that
@@ -82,25 +79,25 @@ fn expected_version(operation: &JepsenClientOperation) -> Option<u64> {
 
 /// The highest values reported so far, and by which operation.
 #[derive(Clone, Copy, Debug, Default)]
-struct MaxSeenAppliedAndLogTime {
+struct HighWaterMarks {
     applied: Option<(u64, usize)>,
     log_time_ms: Option<(u64, usize)>,
 }
 
-struct ShardAppliedCountAndTime {
+/// How far a shard had come, as a response reported.
+struct ShardProgress {
     shard: u32,
     applied: Option<u64>,
     log_time_ms: Option<u64>,
 }
 
 /// Returns what a response reports of its shard; for a page of a list, of each of its shards.
-fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = ShardAppliedCountAndTime> {
+fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = ShardProgress> {
     let (applied, log_time_ms) = (response.applied, response.log_time_ms);
     let one = response.shard.filter(|_| applied.is_some() || log_time_ms.is_some());
-    let one = one.map(|shard| ShardAppliedCountAndTime { shard, applied, log_time_ms });
+    let one = one.map(|shard| ShardProgress { shard, applied, log_time_ms });
     let listed = response.page.iter().flat_map(|page| &page.shards);
-    let listed =
-        listed.map(|&(shard, applied)| ShardAppliedCountAndTime { shard, applied: Some(applied), log_time_ms: None });
+    let listed = listed.map(|&(shard, applied)| ShardProgress { shard, applied: Some(applied), log_time_ms: None });
     one.into_iter().chain(listed)
 }
 
@@ -115,7 +112,7 @@ fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = Sh
 /// It relies on answers naming their shard, and on nothing else.
 ///
 /// Checks all answers that name their shard.
-pub(crate) fn check_shard_progress_monotonic(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_shard_progress_monotonic(history: &OperationHistory) -> Option<CheckerFinding> {
     // The beginnings and ends of answered operations, in their order; an operation by its place.
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (place, operation) in history.operations.iter().enumerate() {
@@ -126,13 +123,13 @@ pub(crate) fn check_shard_progress_monotonic(history: &OperationHistory) -> Opti
         }
     }
     events.sort_unstable();
-    let mut highest: BTreeMap<u32, MaxSeenAppliedAndLogTime> = BTreeMap::new();
-    let mut floors: BTreeMap<(usize, u32), MaxSeenAppliedAndLogTime> = BTreeMap::new();
+    let mut highest: BTreeMap<u32, HighWaterMarks> = BTreeMap::new();
+    let mut floors: BTreeMap<(usize, u32), HighWaterMarks> = BTreeMap::new();
     let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     for (_, is_call, place) in events {
         let Some((_, response)) = history.operations[place].response() else { continue };
         count += usize::from(!is_call);
-        for ShardAppliedCountAndTime { shard, applied, log_time_ms } in reported_positions(response) {
+        for ShardProgress { shard, applied, log_time_ms } in reported_positions(response) {
             let highest = highest.entry(shard).or_default();
             if is_call {
                 floors.insert((place, shard), *highest);
@@ -154,11 +151,11 @@ pub(crate) fn check_shard_progress_monotonic(history: &OperationHistory) -> Opti
     }
     let shards = highest.len();
     let evidence = format!("{count} answers of {shards} shards");
-    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "monotonic", verdict, evidence })
+    (count != 0).then_some(CheckerFinding { checker: "monotonic", verdict, evidence })
 }
 
 /// By node: the entry's term and the state hash.
-type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTermAndLeader, &'a str)>;
+type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTerm, &'a str)>;
 
 /// Do replicas of a shard that applied the same entries have the same state?
 ///
@@ -171,7 +168,7 @@ type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTermAndLeader, &'a str)>;
 /// verdict is unknown.
 ///
 /// Checks all comparisons, if there are some.
-pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<CheckerFinding> {
     let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
     let healed = healings.map(|event| event.index).max();
     // By shard and entry.
@@ -225,7 +222,7 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
     }
     let evidence = format!("{count} comparisons, of {} replicas in the end", compared.len());
     let is_any = !history.comparisons.is_empty();
-    is_any.then_some(CheckerVerdictWithEvidence { checker: "replicas", verdict, evidence })
+    is_any.then_some(CheckerFinding { checker: "replicas", verdict, evidence })
 }
 
 /// Does every shard serve again once everything is healed?
@@ -235,14 +232,14 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
 /// the verdict is unknown.
 ///
 /// Checks what came after the last heal, if anything was broken.
-pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerFinding> {
     if history.faults.is_empty() {
         return None;
     }
     let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
     let Some(healed_ns) = healings.map(|event| event.time_ns).max() else {
         let verdict = CheckerVerdict::Unknown("nothing was healed".to_owned());
-        return Some(CheckerVerdictWithEvidence { checker: "liveness", verdict, evidence: String::new() });
+        return Some(CheckerFinding { checker: "liveness", verdict, evidence: String::new() });
     };
     // Of each shard: when it answered first after the heal.
     let mut shards: BTreeMap<u32, Option<u64>> = BTreeMap::new();
@@ -277,5 +274,5 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
     }
     let slowest_ms = slowest_ns / 1_000_000;
     let evidence = format!("{} shards, the slowest after {slowest_ms} ms", shards.len());
-    Some(CheckerVerdictWithEvidence { checker: "liveness", verdict, evidence })
+    Some(CheckerFinding { checker: "liveness", verdict, evidence })
 }

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::checker::linearizable::effective_read_mode;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory, ReadMode,
 };
@@ -67,7 +67,7 @@ pub(crate) fn check_stale_reads(
     history: &OperationHistory,
     allowance: Duration,
     evicts: bool,
-) -> Option<CheckerVerdictWithEvidence> {
+) -> Option<CheckerFinding> {
     let mutations = StaleCheckerWriteIndex { evicts, ..StaleCheckerWriteIndex::from_history(history) };
     let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     let (mut ageless, mut unchecked) = (0_usize, 0_usize);
@@ -97,7 +97,7 @@ pub(crate) fn check_stale_reads(
         "{count} stale answers, with {allowance_ms} ms for clocks; {unchecked} absences that a \
          deletion or a ttl may explain"
     );
-    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "stale", verdict, evidence })
+    (count != 0).then_some(CheckerFinding { checker: "stale", verdict, evidence })
 }
 
 impl StaleCheckerWriteIndex {

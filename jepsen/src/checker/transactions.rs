@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use crate::checker::dependencies::{Dependency, DependencyGraph};
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ListStep, OperationHistory};
 
 /// What is wrong, and the operations that show it.
@@ -50,7 +50,7 @@ struct TransactionHistory<'h> {
     unread: usize,
 }
 
-pub(crate) fn check_transactions(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_transactions(history: &OperationHistory) -> Option<CheckerFinding> {
     let operations = &history.operations[..];
     let count = transactions(operations).count();
     if count == 0 {
@@ -75,7 +75,7 @@ pub(crate) fn check_transactions(history: &OperationHistory) -> Option<CheckerVe
         (None, 0) => CheckerVerdict::Valid,
         (None, unread) => CheckerVerdict::Unknown(format!("{unread} items were never read")),
     };
-    Some(CheckerVerdictWithEvidence { checker: "txn", verdict, evidence })
+    Some(CheckerFinding { checker: "txn", verdict, evidence })
 }
 
 fn transactions(operations: &[JepsenClientOperation]) -> impl Iterator<Item = (usize, &JepsenClientOperation)> {

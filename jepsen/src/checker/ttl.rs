@@ -21,7 +21,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence, CounterExample};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
     HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
 };
@@ -69,7 +69,7 @@ enum TtlMissVerdict {
 }
 
 /// Checks all keys that were written with a time to live.
-pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerVerdictWithEvidence> {
+pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
     let mut keys: BTreeMap<HistoryKeyId, KeyTtlHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         // The TTL of a registration is its session's.
@@ -107,7 +107,7 @@ pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerVerdictWith
         "{reads} reads of {count} keys, {expired} of them past a deadline; of {absences} absences \
          {unchecked} not checked, for an operation of unknown outcome may explain them"
     );
-    (count != 0).then_some(CheckerVerdictWithEvidence { checker: "ttl", verdict, evidence })
+    (count != 0).then_some(CheckerFinding { checker: "ttl", verdict, evidence })
 }
 
 impl KeyTtlHistory {

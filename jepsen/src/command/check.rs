@@ -12,8 +12,8 @@ use steadfast_cli::output::style::OutputFormat;
 use super::{JepsenError, print_stderr, print_stdout};
 use crate::checker::{self, CheckerResults, CheckerSettings, CheckerVerdict, CounterExample};
 use crate::history::{
-    self, BankAccount, HistoryIndexAndTime, HistoryKeyId, HistoryProcess, HistoryValue, JepsenClientOperation,
-    JepsenOpFunction, NemesisOrObserver, OperationHistory,
+    self, BankAccount, EventPosition, HarnessActor, HistoryKeyId, HistoryProcess, HistoryValue, JepsenClientOperation,
+    JepsenOpFunction, OperationHistory,
 };
 use crate::report;
 use crate::run::{self, folder};
@@ -250,7 +250,7 @@ pub(crate) fn history_to_edn(history: &OperationHistory) -> String {
     }
     for event in history.faults.iter().chain(&history.comparisons) {
         let (index, time, function) = (event.index, event.time_ns, event.function.as_str());
-        let nemesis = event.process == HistoryProcess::Harness(NemesisOrObserver::Nemesis);
+        let nemesis = event.process == HistoryProcess::Harness(HarnessActor::Nemesis);
         let (process, said) = match (&event.fault, &event.replicas) {
             (Some(fault), _) => ("nemesis", fault.to_string()),
             (None, Some(replicas)) => ("observer", serde_json::json!(replicas).to_string()),
@@ -269,7 +269,7 @@ pub(crate) fn history_to_edn(history: &OperationHistory) -> String {
 fn format_edn_event(
     history: &OperationHistory,
     operation: &JepsenClientOperation,
-    at: HistoryIndexAndTime,
+    at: EventPosition,
     kind: &str,
 ) -> String {
     let function = operation.function.as_str();

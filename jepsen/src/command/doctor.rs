@@ -7,7 +7,7 @@ use steadfast_cli::exit::Exit;
 use super::{JepsenError, print_stdout};
 use crate::env::JepsenEnvironmentKind;
 use crate::nemesis::FaultKind;
-use crate::probe::{ProbedHostAndServerBinary, UnsupportedFaultReasons, probe_fault_support};
+use crate::probe::{HarnessSetup, UnsupportedFaultReasons, probe_fault_support};
 
 pub(crate) const HELP: &str = "\
 Shows which faults can be injected on this machine, and what to install for the others.
@@ -46,12 +46,10 @@ impl DoctorCliArgs {
 }
 
 /// Finds the program of the nodes, and what can be done here.
-pub(super) fn detect_harness_setup(
-    asked: Option<JepsenEnvironmentKind>,
-) -> Result<ProbedHostAndServerBinary, JepsenError> {
+pub(super) fn detect_harness_setup(asked: Option<JepsenEnvironmentKind>) -> Result<HarnessSetup, JepsenError> {
     let program = find_tool_executable("steadfast")?;
     if asked == Some(JepsenEnvironmentKind::Local) {
-        return Ok(ProbedHostAndServerBinary {
+        return Ok(HarnessSetup {
             environment: JepsenEnvironmentKind::Local,
             support: UnsupportedFaultReasons::default(),
             program,
@@ -62,7 +60,7 @@ pub(super) fn detect_harness_setup(
         let why = format!("--env netns: {why}; `steadfast jepsen doctor` says more");
         return Err(JepsenError::InvalidOptions(why));
     }
-    Ok(ProbedHostAndServerBinary { environment: default_environment(&support), support, program })
+    Ok(HarnessSetup { environment: default_environment(&support), support, program })
 }
 
 fn default_environment(found: &UnsupportedFaultReasons) -> JepsenEnvironmentKind {

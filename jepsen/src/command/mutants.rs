@@ -20,7 +20,7 @@ use crate::mutants::{
     CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
 };
 use crate::nemesis::FaultKind;
-use crate::probe::ProbedHostAndServerBinary;
+use crate::probe::HarnessSetup;
 use crate::run::{self, TestRunOptions, TestRunOutcome};
 
 /// The fault-free time before the first fault.
@@ -42,7 +42,7 @@ pub(crate) struct MutantRunResult {
 
 impl MutantScenario {
     /// Returns the unsupported faults, and why.
-    pub(crate) fn why_unsupported(&self, setup: &ProbedHostAndServerBinary) -> Option<String> {
+    pub(crate) fn why_unsupported(&self, setup: &HarnessSetup) -> Option<String> {
         let kinds = self.fault_schedule(NODES, 0).fault_kinds();
         kinds
             .into_iter()
@@ -52,7 +52,7 @@ impl MutantScenario {
     /// Runs it once, with mutant or unmodified nodes. A run that does not end catches nothing.
     async fn run_once(
         &self,
-        setup: &ProbedHostAndServerBinary,
+        setup: &HarnessSetup,
         mutant: bool,
         seed: u64,
         folder: &Path,
@@ -65,7 +65,7 @@ impl MutantScenario {
         Ok(MutantRunResult { took_s: began.elapsed().as_secs_f64(), ..found })
     }
 
-    fn run_options(&self, setup: &ProbedHostAndServerBinary, mutant: bool, seed: u64, folder: &Path) -> TestRunOptions {
+    fn run_options(&self, setup: &HarnessSetup, mutant: bool, seed: u64, folder: &Path) -> TestRunOptions {
         let schedule = self.fault_schedule(NODES, seed);
         let named = mutant.then_some((MUTANT_ENV_VAR, self.mutant));
         let environment = self.settings.iter().copied().chain(named);
@@ -204,7 +204,7 @@ impl MutantsCliArgs {
         Ok(mutants_exit_code(&rows))
     }
 
-    async fn run_mutants_and_controls(&self, setup: &ProbedHostAndServerBinary, folder: &Path) -> Vec<MutantReportRow> {
+    async fn run_mutants_and_controls(&self, setup: &HarnessSetup, folder: &Path) -> Vec<MutantReportRow> {
         let meant = |name: &str| self.id.is_empty() || self.id.iter().any(|id| id == name);
         let mut seed = self.seed;
         let mut rows = Vec::new();
@@ -231,7 +231,7 @@ impl MutantsCliArgs {
     async fn run_until_caught(
         &self,
         cell: &MutantScenario,
-        setup: &ProbedHostAndServerBinary,
+        setup: &HarnessSetup,
         folder: &Path,
         seed: &mut u64,
     ) -> MutantReportRow {
@@ -266,7 +266,7 @@ impl MutantsCliArgs {
 /// Runs a cell's faults on unmodified nodes, repeating with another seed if coverage is insufficient.
 async fn run_control_without_mutant(
     cell: &MutantScenario,
-    setup: &ProbedHostAndServerBinary,
+    setup: &HarnessSetup,
     folder: &Path,
     number: usize,
     seed: &mut u64,

@@ -15,7 +15,7 @@ use crate::command::{JepsenError, check, print_stderr};
 use crate::env::JepsenEnvironmentKind;
 use crate::mutants;
 use crate::nemesis::{FaultKind, FaultSchedule};
-use crate::probe::{ProbedHostAndServerBinary, UnsupportedFaultReasons};
+use crate::probe::{HarnessSetup, UnsupportedFaultReasons};
 use crate::run::{self, TestRunError, TestRunOptions, TestRunOutcome};
 use crate::workload::{WorkloadKind, WorkloadProtocol};
 
@@ -112,7 +112,7 @@ impl JepsenRunCliArgs {
             detect_harness_setup(self.env)?
         } else {
             // Nothing is started for an existing cluster.
-            ProbedHostAndServerBinary {
+            HarnessSetup {
                 environment: JepsenEnvironmentKind::Local,
                 support: UnsupportedFaultReasons::default(),
                 program: PathBuf::new(),
@@ -156,7 +156,7 @@ impl JepsenRunCliArgs {
         Ok(protocol)
     }
 
-    fn to_run_options(&self, ours: bool, setup: ProbedHostAndServerBinary) -> Result<TestRunOptions, String> {
+    fn to_run_options(&self, ours: bool, setup: HarnessSetup) -> Result<TestRunOptions, String> {
         let protocol = self.checked_protocol(ours)?;
         let given_or_generated_schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
         if let Some((given_or_generated_schedule, path)) =

@@ -14,14 +14,14 @@ use steadfast_cli::html::escape_html;
 use steadfast_cli::output::style::OutputFormat;
 
 use crate::checker::coverage::JepsenCoverageMinimums;
-use crate::checker::{CheckerVerdict, CheckerVerdictWithEvidence};
+use crate::checker::{CheckerFinding, CheckerVerdict};
 use crate::command::doctor::detect_harness_setup;
 use crate::command::run::{create_run_folder, run_interruptibly};
 use crate::command::{JepsenError, check, print_stderr, print_stdout};
 use crate::env::JepsenEnvironmentKind;
 use crate::history::Stopwatch;
 use crate::nemesis::FaultKind;
-use crate::probe::ProbedHostAndServerBinary;
+use crate::probe::HarnessSetup;
 use crate::run::{self, TestRunError, TestRunOptions, TestRunOutcome};
 use crate::workload::{WorkloadKind, WorkloadProtocol};
 
@@ -68,7 +68,7 @@ pub struct TestAllCliArgs {
 
 struct JepsenSuiteContext {
     seed: u64,
-    setup: ProbedHostAndServerBinary,
+    setup: HarnessSetup,
     folder: PathBuf,
     minima: JepsenCoverageMinimums,
 }
@@ -99,7 +99,7 @@ impl TestAllCliArgs {
         value.get_name().to_owned()
     }
 
-    fn suite_context(&self, setup: ProbedHostAndServerBinary, quiet: bool) -> Result<JepsenSuiteContext, String> {
+    fn suite_context(&self, setup: HarnessSetup, quiet: bool) -> Result<JepsenSuiteContext, String> {
         let seed = self.seed.unwrap_or_else(|| match self.profile {
             JepsenSuiteProfile::Ci
             | JepsenSuiteProfile::Cache
@@ -207,7 +207,7 @@ impl JepsenSuiteContext {
 }
 
 /// Returns why a run is not valid, or what stands out though it is.
-fn summarize_problems(findings: &[CheckerVerdictWithEvidence], outcome: &TestRunOutcome) -> String {
+fn summarize_problems(findings: &[CheckerFinding], outcome: &TestRunOutcome) -> String {
     let mut why = Vec::new();
     for finding in findings {
         match &finding.verdict {

@@ -23,7 +23,7 @@ mod operations;
 mod recorder;
 
 pub(crate) use operations::{
-    FaultInterval, HistoryIndexAndTime, HistoryKeyId, JepsenOpOutcome, ReadHistoryError, collect_fault_intervals,
+    EventPosition, FaultInterval, HistoryKeyId, JepsenOpOutcome, ReadHistoryError, collect_fault_intervals,
     read_history_file,
 };
 pub use operations::{InvokeCompletionPairer, JepsenClientOperation, OperationHistory};
@@ -91,7 +91,7 @@ pub struct HistoryEventPayload {
     pub applied: Option<u64>,
     /// The term of the answer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub term: Option<ObservedTermAndLeader>,
+    pub term: Option<ObservedTerm>,
     /// The shard's own clock as of the answer, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_time_ms: Option<u64>,
@@ -177,7 +177,7 @@ pub struct ReplicaHashReport {
     pub(crate) node: u32,
     /// The last entry that it has applied, and the term of that: `None` if it did not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) as_of: Option<(u64, ObservedTermAndLeader)>,
+    pub(crate) as_of: Option<(u64, ObservedTerm)>,
     /// The hash of its state as of that entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hash: Option<String>,
@@ -191,13 +191,13 @@ pub enum HistoryProcess {
     /// `info`.
     Client(u64),
     /// The harness itself.
-    Harness(NemesisOrObserver),
+    Harness(HarnessActor),
 }
 
 /// A part of the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum NemesisOrObserver {
+pub enum HarnessActor {
     /// The fault injector.
     Nemesis,
     /// The poller of replica state.
@@ -366,7 +366,7 @@ pub enum ReadMode {
 /// The term of an answer: `5.2` is term 5, led by node 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct ObservedTermAndLeader {
+pub struct ObservedTerm {
     /// The term.
     pub number: u64,
     /// The node that leads in it.
@@ -377,7 +377,7 @@ pub struct ObservedTermAndLeader {
 #[error("\"{0}\" is no term: it has the form 5.2, term and node")]
 pub struct ParseTermError(String);
 
-impl FromStr for ObservedTermAndLeader {
+impl FromStr for ObservedTerm {
     type Err = ParseTermError;
 
     fn from_str(text: &str) -> Result<Self, ParseTermError> {
@@ -388,7 +388,7 @@ impl FromStr for ObservedTermAndLeader {
     }
 }
 
-impl TryFrom<String> for ObservedTermAndLeader {
+impl TryFrom<String> for ObservedTerm {
     type Error = ParseTermError;
 
     fn try_from(text: String) -> Result<Self, ParseTermError> {
@@ -396,13 +396,13 @@ impl TryFrom<String> for ObservedTermAndLeader {
     }
 }
 
-impl From<ObservedTermAndLeader> for String {
-    fn from(term: ObservedTermAndLeader) -> Self {
+impl From<ObservedTerm> for String {
+    fn from(term: ObservedTerm) -> Self {
         term.to_string()
     }
 }
 
-impl fmt::Display for ObservedTermAndLeader {
+impl fmt::Display for ObservedTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.number, self.node)
     }
@@ -473,14 +473,14 @@ mod tests {
     #[test]
     fn history_process_names_and_terms_round_trip() {
         let line = r#"{"index":4,"time":1,"process":"nemesis","type":"info","f":"fault","value":null,"fault":{"name":"kill"}}"#;
-        assert_eq!(parse_event(line).process, HistoryProcess::Harness(NemesisOrObserver::Nemesis));
+        assert_eq!(parse_event(line).process, HistoryProcess::Harness(HarnessActor::Nemesis));
         assert_eq!(serde_json::to_string(&parse_event(line)).expect("it is plain data"), line);
         let line = line.replace("nemesis", "somebody");
         assert!(serde_json::from_str::<HistoryEvent>(&line).is_err());
-        assert_eq!("5.2".parse(), Ok(ObservedTermAndLeader { number: 5, node: 2 }));
-        assert_eq!(ObservedTermAndLeader { number: 5, node: 2 }.to_string(), "5.2");
+        assert_eq!("5.2".parse(), Ok(ObservedTerm { number: 5, node: 2 }));
+        assert_eq!(ObservedTerm { number: 5, node: 2 }.to_string(), "5.2");
         for bad in ["5", "5.", ".2", "5.2.1", "-5.2"] {
-            assert!(bad.parse::<ObservedTermAndLeader>().is_err(), "{bad}");
+            assert!(bad.parse::<ObservedTerm>().is_err(), "{bad}");
         }
     }
 
@@ -503,7 +503,7 @@ mod tests {
         let response = HistoryEventPayload {
             value: HistoryValue::One(7),
             revision: Some(3),
-            term: Some(ObservedTermAndLeader { number: 5, node: 2 }),
+            term: Some(ObservedTerm { number: 5, node: 2 }),
             ..HistoryEventPayload::default()
         };
         recorder.complete(write, Completion::Ok(response.clone()));

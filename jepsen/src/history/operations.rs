@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::{
-    BankAccount, HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, JepsenOpFunction,
-    ListStep, NemesisOrObserver, ReadMode,
+    BankAccount, HarnessActor, HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue,
+    JepsenOpFunction, ListStep, ReadMode,
 };
 
 /// A whole history, as operations in the order of their invocations.
@@ -51,12 +51,13 @@ pub struct JepsenClientOperation {
     pub(crate) accounts: Vec<BankAccount>,
     /// The steps of a transaction, as it was invoked.
     pub(crate) steps: Vec<ListStep>,
-    pub(crate) call: HistoryIndexAndTime,
+    pub(crate) call: EventPosition,
     pub(crate) outcome: JepsenOpOutcome,
 }
 
+/// Where an event stands in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HistoryIndexAndTime {
+pub(crate) struct EventPosition {
     /// The index. It is unique, so it orders events with equal times.
     pub(crate) index: u64,
     /// Nanoseconds since the run began.
@@ -66,12 +67,12 @@ pub(crate) struct HistoryIndexAndTime {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JepsenOpOutcome {
     /// It was done, before this moment.
-    Ok(HistoryIndexAndTime, Box<HistoryEventPayload>),
+    Ok(EventPosition, Box<HistoryEventPayload>),
     /// It was not applied and never will be. A failed condition holds the key's actual state, which counts as a read.
-    Fail(HistoryIndexAndTime, Box<str>, Option<Box<HistoryEventPayload>>),
+    Fail(EventPosition, Box<str>, Option<Box<HistoryEventPayload>>),
     /// It may have been done, or may be at any time since it was invoked: its client stopped
     /// waiting then, or the history ends before it did.
-    Open(Option<HistoryIndexAndTime>, Box<str>),
+    Open(Option<EventPosition>, Box<str>),
 }
 
 impl JepsenOpOutcome {
@@ -100,7 +101,7 @@ impl JepsenClientOperation {
     }
 
     /// The response and its time, for a success or a failed condition.
-    pub(crate) fn response(&self) -> Option<(HistoryIndexAndTime, &HistoryEventPayload)> {
+    pub(crate) fn response(&self) -> Option<(EventPosition, &HistoryEventPayload)> {
         match &self.outcome {
             JepsenOpOutcome::Ok(moment, answer) | JepsenOpOutcome::Fail(moment, _, Some(answer)) => {
                 Some((*moment, answer))
@@ -118,7 +119,7 @@ impl JepsenClientOperation {
     }
 
     /// When its client stopped waiting.
-    pub(crate) fn end_time(&self) -> Option<HistoryIndexAndTime> {
+    pub(crate) fn end_time(&self) -> Option<EventPosition> {
         match &self.outcome {
             JepsenOpOutcome::Ok(moment, _) | JepsenOpOutcome::Fail(moment, ..) => Some(*moment),
             JepsenOpOutcome::Open(moment, _) => *moment,
@@ -194,8 +195,8 @@ impl InvokeCompletionPairer {
         self.history.has_end_marker = event.function == JepsenOpFunction::End;
         match (event.process, event.kind) {
             _ if self.history.has_end_marker => {}
-            (HistoryProcess::Harness(NemesisOrObserver::Nemesis), _) => self.history.faults.push(event),
-            (HistoryProcess::Harness(NemesisOrObserver::Observer), _) => self.history.comparisons.push(event),
+            (HistoryProcess::Harness(HarnessActor::Nemesis), _) => self.history.faults.push(event),
+            (HistoryProcess::Harness(HarnessActor::Observer), _) => self.history.comparisons.push(event),
             (HistoryProcess::Client(process), HistoryEventType::Invoke) => self.invoke(process, event)?,
             (
                 HistoryProcess::Client(process),
@@ -242,7 +243,7 @@ impl InvokeCompletionPairer {
             expected_version: revision,
             accounts,
             steps,
-            call: HistoryIndexAndTime { index: event.index, time_ns: event.time_ns },
+            call: EventPosition { index: event.index, time_ns: event.time_ns },
             outcome: JepsenOpOutcome::Open(None, "no end was noted".into()),
         });
         Ok(())
@@ -261,7 +262,7 @@ impl InvokeCompletionPairer {
         }
         *client =
             if event.kind == HistoryEventType::Info { HistoryClientState::Crashed } else { HistoryClientState::Idle };
-        let moment = HistoryIndexAndTime { index: event.index, time_ns: event.time_ns };
+        let moment = EventPosition { index: event.index, time_ns: event.time_ns };
         let error = || event.error.clone().unwrap_or_default().into();
         operation.outcome = match event.kind {
             HistoryEventType::Fail => {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::{
-    HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, JepsenOpFunction, NemesisOrObserver,
+    HarnessActor, HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, JepsenOpFunction,
     ReplicaHashReport,
 };
 
@@ -99,14 +99,14 @@ impl HistoryRecorder {
         function: JepsenOpFunction,
         fault: serde_json::Value,
     ) {
-        let event = blank_event(HistoryProcess::Harness(NemesisOrObserver::Nemesis), kind, function);
+        let event = blank_event(HistoryProcess::Harness(HarnessActor::Nemesis), kind, function);
         self.append(HistoryEvent { fault: Some(fault), ..event });
         self.file.lock().flush();
     }
 
     pub(crate) fn record_replica_hashes(&self, shard: u32, replicas: Vec<ReplicaHashReport>) {
         let event = blank_event(
-            HistoryProcess::Harness(NemesisOrObserver::Observer),
+            HistoryProcess::Harness(HarnessActor::Observer),
             HistoryEventType::Info,
             JepsenOpFunction::Compare,
         );
@@ -116,7 +116,7 @@ impl HistoryRecorder {
 
     pub(crate) fn write_end_marker(&self) {
         self.append(blank_event(
-            HistoryProcess::Harness(NemesisOrObserver::Observer),
+            HistoryProcess::Harness(HarnessActor::Observer),
             HistoryEventType::Info,
             JepsenOpFunction::End,
         ));

@@ -28,12 +28,12 @@ pub(crate) struct NemesisDriver {
     active: BTreeMap<usize, (ScheduledFault, ActiveFault)>,
     /// Membership changes that are due while another is running.
     queued_changes: VecDeque<(usize, ScheduledFault)>,
-    fault_counts: BTreeMap<&'static str, FaultTriedAndEffectiveCounts>,
+    fault_counts: BTreeMap<&'static str, FaultTally>,
 }
 
 /// How often a kind of fault was attempted, and how often it took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct FaultTriedAndEffectiveCounts {
+pub(crate) struct FaultTally {
     pub(crate) tried: u64,
     /// How often it demonstrably took effect.
     pub(crate) bit: u64,
@@ -46,7 +46,7 @@ impl NemesisDriver {
         Self { testbed, changes_members, recorder, active, queued_changes, fault_counts }
     }
 
-    pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, FaultTriedAndEffectiveCounts> {
+    pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, FaultTally> {
         &self.fault_counts
     }
 

@@ -45,7 +45,7 @@ pub(super) enum BankAction {
 
 /// An account as it was seen, and as it is to be.
 #[derive(Clone, Copy, Debug)]
-struct AccountBeforeAndAfter {
+struct AccountChange {
     from: BankAccount,
     to: BankAccount,
 }
@@ -169,7 +169,7 @@ impl Bank {
     async fn transfer_over_http(
         &self,
         client: &Client,
-        changes: &[AccountBeforeAndAfter],
+        changes: &[AccountChange],
         by_value: bool,
     ) -> Result<TransferReply, WorkloadOpFailure> {
         let done = client.txn(&transfer_txn(self, changes, by_value)).await?;
@@ -185,10 +185,10 @@ impl Bank {
     async fn transfer_over_redis(
         &self,
         connection: &mut WorkloadRedisConnection,
-        changes: &[AccountBeforeAndAfter],
+        changes: &[AccountChange],
         by_script: bool,
     ) -> Result<TransferReply, WorkloadOpFailure> {
-        let swap = |AccountBeforeAndAfter { from, to }: &AccountBeforeAndAfter| {
+        let swap = |AccountChange { from, to }: &AccountChange| {
             let old = if from.by == 0 { String::new() } else { encode_account(from) };
             ValueSwap { key: self.account_key(to), old, new: encode_account(to) }
         };
@@ -204,11 +204,11 @@ impl Bank {
 
 /// Returns what a transfer changes: it opens a bank without accounts, and else moves some money from one
 /// account to another; nothing where none has any.
-fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountBeforeAndAfter> {
+fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountChange> {
     if seen.is_empty() {
         let open = |account| {
             let from = BankAccount { account, balance: 0, by: 0, revision: 0, replaces: None };
-            AccountBeforeAndAfter { from, to: BankAccount { balance: INITIAL_BALANCE, by, ..from } }
+            AccountChange { from, to: BankAccount { balance: INITIAL_BALANCE, by, ..from } }
         };
         return (0..ACCOUNTS_PER_BANK).map(open).collect();
     }
@@ -221,7 +221,7 @@ fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<Acco
     let to = *others[random.random_range(0..others.len())];
     let amount = random.random_range(1..=from.balance);
     [(from, from.balance - amount), (to, to.balance.saturating_add(amount))]
-        .map(|(from, balance)| AccountBeforeAndAfter { from, to: BankAccount { balance, by, ..from } })
+        .map(|(from, balance)| AccountChange { from, to: BankAccount { balance, by, ..from } })
         .to_vec()
 }
 
@@ -245,7 +245,7 @@ impl WorkloadClient {
         bank: &Bank,
         by: u64,
         seen: &[BankAccount],
-        changes: &[AccountBeforeAndAfter],
+        changes: &[AccountChange],
     ) -> Result<Vec<BankAccount>, HistoryEventType> {
         let accounts = changes.iter().map(|it| BankAccount { replaces: bank.is_spread.then_some(it.from.by), ..it.to });
         let (value, accounts) = (HistoryValue::One(by), accounts.collect());
@@ -276,11 +276,7 @@ impl WorkloadClient {
 }
 
 /// Returns what is in all accounts after a transfer, if nobody else did anything.
-fn accounts_after_transfer(
-    seen: &[BankAccount],
-    changes: &[AccountBeforeAndAfter],
-    revisions: &[u64],
-) -> Vec<BankAccount> {
+fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountChange], revisions: &[u64]) -> Vec<BankAccount> {
     let revisions = revisions.iter().copied().chain(std::iter::repeat(0));
     let made = changes.iter().zip(revisions).map(|(change, revision)| BankAccount { revision, ..change.to });
     let is_old = |it: &&BankAccount| changes.iter().all(|change| change.to.account != it.account);
@@ -290,8 +286,8 @@ fn accounts_after_transfer(
 }
 
 /// Returns a transfer: the changes, if the accounts are as they were seen; else all accounts are read.
-fn transfer_txn(bank: &Bank, changes: &[AccountBeforeAndAfter], by_value: bool) -> TxnRequest {
-    let condition = |AccountBeforeAndAfter { from, .. }: &AccountBeforeAndAfter| {
+fn transfer_txn(bank: &Bank, changes: &[AccountChange], by_value: bool) -> TxnRequest {
+    let condition = |AccountChange { from, .. }: &AccountChange| {
         let blank = TxnCondition { key: Some(bank.account_key(from).to_owned()), ..TxnCondition::default() };
         if from.by == 0 {
             TxnCondition { exists: Some(false), ..blank }
@@ -301,7 +297,7 @@ fn transfer_txn(bank: &Bank, changes: &[AccountBeforeAndAfter], by_value: bool) 
             TxnCondition { revision: Some(Exact(from.revision)), ..blank }
         }
     };
-    let put = |change: &AccountBeforeAndAfter| {
+    let put = |change: &AccountChange| {
         let (key, value) = (Some(bank.account_key(&change.to).to_owned()), Some(encode_account(&change.to)));
         Op::Put(PutOp { key, value, ..PutOp::default() })
     };
@@ -385,7 +381,7 @@ mod tests {
         for by in 1..1_000 {
             let changes = plan_transfer(&seen, by, &mut random);
             assert_eq!(changes.len(), if by == 1 { 5 } else { 2 });
-            for AccountBeforeAndAfter { from, to } in &changes {
+            for AccountChange { from, to } in &changes {
                 assert_eq!((from.account, to.by, to.revision), (to.account, by, from.revision));
                 assert!(0 <= to.balance && to.balance != from.balance, "{from:?} {to:?}");
             }
@@ -403,14 +399,14 @@ mod tests {
     fn bank_transfer_txn_is_conditional_on_the_accounts_last_seen() {
         let from = BankAccount { account: 0, balance: 95, by: 17, revision: 8, replaces: None };
         let bank = Bank::named(&RotatingKeyPool::new(1, 1, 1), "b", 0, false);
-        let changes = [AccountBeforeAndAfter { from, to: BankAccount { balance: 90, by: 20, ..from } }];
+        let changes = [AccountChange { from, to: BankAccount { balance: 90, by: 20, ..from } }];
         let sent = |by_value| serde_json::json!(transfer_txn(&bank, &changes, by_value));
         let key = "b0.0{b0.0}0";
         assert_eq!(sent(false)["if"][0], serde_json::json!({ "key": key, "revision": "8" }));
         assert_eq!(sent(true)["if"][0], serde_json::json!({ "key": key, "value": "95.17" }));
         assert_eq!(sent(true)["then"][0]["put"]["value"], "90.20");
         assert_eq!(sent(true)["else"].as_array().map(Vec::len), Some(5));
-        let absent = [AccountBeforeAndAfter { from: BankAccount { by: 0, revision: 0, ..from }, ..changes[0] }];
+        let absent = [AccountChange { from: BankAccount { by: 0, revision: 0, ..from }, ..changes[0] }];
         let sent = serde_json::json!(transfer_txn(&bank, &absent, true));
         assert_eq!(sent["if"][0], serde_json::json!({ "key": key, "exists": false }));
     }

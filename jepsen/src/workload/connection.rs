@@ -26,8 +26,8 @@ use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMo
 use crate::workload::memcached::WorkloadMemcachedConnection;
 use crate::workload::redis;
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
-    WritePrecondition, parse_value,
+    LeaderHintFromReply, ObservedValue, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
+    parse_value,
 };
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl WorkloadConnection {
             ReadMode::Stale => Consistency::Stale { max_staleness_ms: None, min_revision: None },
         };
         let read = client.get(key.as_bytes(), level).await?;
-        let observed = read.found.as_ref().map(|found| ObservedValueWithEtag {
+        let observed = read.found.as_ref().map(|found| ObservedValue {
             value: parse_value(&found.value),
             etag: found.etag.clone(),
             revision: Some(found.revision),
@@ -115,7 +115,7 @@ impl WorkloadConnection {
         let revision = Some(stored.revision);
         let payload =
             HistoryEventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };
-        let observed = Some(ObservedValueWithEtag { value, etag: stored.etag, revision });
+        let observed = Some(ObservedValue { value, etag: stored.etag, revision });
         Ok(WorkloadOpSuccess { payload, leader: leader_hint(&stored.facts), observed })
     }
 

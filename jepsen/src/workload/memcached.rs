@@ -18,9 +18,7 @@ use steadfast_cli::memcached_text::MemcachedTextReply;
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::redis::NOT_APPLIED_PREFIXES;
-use crate::workload::reply::{
-    ObservedValueWithEtag, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition, parse_value,
-};
+use crate::workload::reply::{ObservedValue, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition, parse_value};
 use crate::workload::socket::WorkloadSocket;
 
 #[derive(Debug)]
@@ -91,7 +89,7 @@ impl WorkloadMemcachedConnection {
     }
 
     /// The reply to a write has no CAS value, so that of the client's own value is read first.
-    async fn cas_value_of(&mut self, key: &str, saw: ObservedValueWithEtag) -> Result<String, WorkloadOpFailure> {
+    async fn cas_value_of(&mut self, key: &str, saw: ObservedValue) -> Result<String, WorkloadOpFailure> {
         if !saw.etag.is_empty() {
             return Ok(saw.etag);
         }
@@ -115,8 +113,8 @@ fn parse_reply(come: &[u8]) -> io::Result<Option<MemcachedTextReply<'_>>> {
     Ok(MemcachedTextReply::parse(come).or(Err(io::ErrorKind::InvalidData))?.map(|(reply, _)| reply))
 }
 
-fn observed_value(value: u64, etag: String) -> ObservedValueWithEtag {
-    ObservedValueWithEtag { value, etag, revision: None }
+fn observed_value(value: u64, etag: String) -> ObservedValue {
+    ObservedValue { value, etag, revision: None }
 }
 
 fn success_with(value: HistoryValue) -> WorkloadOpSuccess {

@@ -22,8 +22,8 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ListStep, ReadMode};
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValueWithEtag, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess,
-    WritePrecondition, parse_value,
+    LeaderHintFromReply, ObservedValue, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
+    parse_value,
 };
 use crate::workload::socket::WorkloadSocket;
 
@@ -189,7 +189,7 @@ impl WorkloadRedisConnection {
             return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "there is such a key".to_owned()));
         }
         expect_ok(done)?;
-        let observed = Some(ObservedValueWithEtag { value, etag: String::new(), revision: None });
+        let observed = Some(ObservedValue { value, etag: String::new(), revision: None });
         Ok(WorkloadOpSuccess { observed, ..self.success_with(HistoryValue::Null) })
     }
 
@@ -303,9 +303,9 @@ impl WorkloadRedisConnection {
 }
 
 /// Parses a value; foreign data becomes one that nobody wrote.
-fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValueWithEtag>, WorkloadOpFailure> {
+fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValue>, WorkloadOpFailure> {
     if let OwnedFrame::BulkString(bytes) = &reply {
-        return Ok(Some(ObservedValueWithEtag { value: parse_value(bytes), etag: String::new(), revision: None }));
+        return Ok(Some(ObservedValue { value: parse_value(bytes), etag: String::new(), revision: None }));
     }
     if reply == OwnedFrame::Null { Ok(None) } else { Err(classify_error_reply(reply)) }
 }

@@ -8,7 +8,7 @@ use rand::RngExt;
 use tokio::task::JoinSet;
 
 use crate::history::ReadMode;
-use crate::workload::reply::ObservedValueWithEtag;
+use crate::workload::reply::ObservedValue;
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext, WorkloadKind};
 
@@ -77,7 +77,7 @@ pub(super) fn action_weights(workload: WorkloadKind) -> &'static [(RegisterWorkl
 /// Runs until stopped. How an operation ended is in the history, and a client goes on in any case.
 pub(super) async fn run_register_client(mut session: WorkloadClient, mix: &'static [(RegisterWorkloadOpKind, u32)]) {
     // What this client saw last of a key: a value, or that there was none.
-    let mut seen: BTreeMap<String, Option<ObservedValueWithEtag>> = BTreeMap::new();
+    let mut seen: BTreeMap<String, Option<ObservedValue>> = BTreeMap::new();
     while !session.shared.is_stopped() {
         let key = session.choose_key();
         let value = session.shared.next_unique_value();

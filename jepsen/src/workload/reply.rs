@@ -8,7 +8,7 @@ use crate::history::{HistoryEventPayload, HistoryEventType};
 pub(super) const UNPARSABLE_VALUE: u64 = u64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ObservedValueWithEtag {
+pub(super) struct ObservedValue {
     pub(super) value: u64,
     /// Its version; empty if not reported.
     pub(super) etag: String,
@@ -20,7 +20,7 @@ pub(super) struct ObservedValueWithEtag {
 pub(super) enum WritePrecondition {
     None,
     Absent,
-    Unchanged(ObservedValueWithEtag),
+    Unchanged(ObservedValue),
 }
 
 /// The leader of a key's shard, from a response.
@@ -36,7 +36,7 @@ pub(super) struct WorkloadOpSuccess {
     pub(super) payload: HistoryEventPayload,
     pub(super) leader: Option<LeaderHintFromReply>,
     /// The current value, if any.
-    pub(super) observed: Option<ObservedValueWithEtag>,
+    pub(super) observed: Option<ObservedValue>,
 }
 
 /// Why an operation was not done, or may not have been.

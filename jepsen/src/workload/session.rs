@@ -16,7 +16,7 @@ use crate::history::{
 use crate::workload::connection::WorkloadConnection;
 use crate::workload::memcached::WorkloadMemcachedConnection;
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValueWithEtag, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
+    LeaderHintFromReply, ObservedValue, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
 };
 use crate::workload::{JepsenNodeEndpoints, WorkloadContext, WorkloadProtocol, redis};
 
@@ -136,11 +136,7 @@ impl WorkloadClient {
     }
 
     /// Reads a key. Except over HTTP, each read is linearizable.
-    pub(super) async fn read(
-        &mut self,
-        key: &str,
-        mode: ReadMode,
-    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
+    pub(super) async fn read(&mut self, key: &str, mode: ReadMode) -> Result<Option<ObservedValue>, HistoryEventType> {
         let is_http = self.shared.protocol == WorkloadProtocol::Http;
         let mode = if is_http { mode } else { ReadMode::Linearizable };
         let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
@@ -161,9 +157,9 @@ impl WorkloadClient {
     pub(super) async fn cas(
         &mut self,
         key: &str,
-        saw: Option<ObservedValueWithEtag>,
+        saw: Option<ObservedValue>,
         value: u64,
-    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
+    ) -> Result<Option<ObservedValue>, HistoryEventType> {
         let pair = HistoryValue::Pair(saw.as_ref().map(|saw| saw.value), value);
         let revision = saw.as_ref().and_then(|saw| saw.revision);
         let asked = HistoryEventPayload { value: pair, revision, ..HistoryEventPayload::default() };
@@ -183,7 +179,7 @@ impl WorkloadClient {
         key: &str,
         value: u64,
         expected: WritePrecondition,
-    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
+    ) -> Result<Option<ObservedValue>, HistoryEventType> {
         let (noted, ttl_ms) = (call.request.value.clone(), call.request.ttl_ms);
         let (machine, begun) = self.pick_node_and_record_invoke(call);
         let sized = (value, self.shared.value_bytes);
@@ -240,7 +236,7 @@ impl WorkloadClient {
         drop(self.complete_operation(begun, key, counted, true).await);
     }
 
-    pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
+    pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValue>, HistoryEventType> {
         let mode = ReadMode::Linearizable;
         let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
         let (machine, begun) =
@@ -329,7 +325,7 @@ impl WorkloadClient {
         key: &str,
         said: Result<WorkloadOpSuccess, WorkloadOpFailure>,
         mutates: bool,
-    ) -> Result<Option<ObservedValueWithEtag>, HistoryEventType> {
+    ) -> Result<Option<ObservedValue>, HistoryEventType> {
         self.update_leader(key, said.as_ref().map_or_else(|failure| failure.leader, |reply| reply.leader));
         let (recorder, counts) = (&self.shared.recorder, &self.shared.counts);
         let WorkloadOpFailure { kind, why, current, .. } = match said {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::checker::coverage::JepsenCoverageMinimums;
-use crate::checker::{CheckerSettings, CheckerVerdict, CheckerVerdictWithEvidence, check_history};
+use crate::checker::{CheckerFinding, CheckerSettings, CheckerVerdict, check_history};
 use crate::history::{HistoryEvent, InvokeCompletionPairer, OperationHistory, ReadMode};
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl HistoryBuilder {
         self.pairing.finish()
     }
 
-    pub(super) fn finding_of(self, checker: &str) -> Option<CheckerVerdictWithEvidence> {
+    pub(super) fn finding_of(self, checker: &str) -> Option<CheckerFinding> {
         let results = check_history(&self.build(), &CheckerSettings::default());
         results.findings.into_iter().find(|finding| finding.checker == checker)
     }

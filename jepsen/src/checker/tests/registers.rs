@@ -464,14 +464,14 @@ fn load_etcd_histories() -> String {
     std::fs::read_to_string(format!("{folder}/etcd.txt")).expect("the folder has etcd.txt")
 }
 
-struct HistoryWithKnownVerdict<'a> {
+struct JudgedHistory<'a> {
     name: &'a str,
     is_linearizable: bool,
     ops: Vec<RegisterOp>,
 }
 
-fn parse_known_histories(text: &str) -> Vec<HistoryWithKnownVerdict<'_>> {
-    let mut histories: Vec<HistoryWithKnownVerdict<'_>> = Vec::new();
+fn parse_known_histories(text: &str) -> Vec<JudgedHistory<'_>> {
+    let mut histories: Vec<JudgedHistory<'_>> = Vec::new();
     let mut waiting: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
         let at = at as u64;
@@ -479,7 +479,7 @@ fn parse_known_histories(text: &str) -> Vec<HistoryWithKnownVerdict<'_>> {
         let number = |i: usize| words.get(i).map(|word: &&str| word.parse().expect("a value"));
         if let ["history", name, verdict] = words[..] {
             let is_linearizable = verdict == "linearizable";
-            histories.push(HistoryWithKnownVerdict { name, is_linearizable, ops: Vec::new() });
+            histories.push(JudgedHistory { name, is_linearizable, ops: Vec::new() });
             waiting.clear();
             continue;
         }
@@ -520,7 +520,7 @@ fn search_matches_known_verdicts_on_etcd_histories() {
     let histories = parse_known_histories(&text);
     assert_eq!(histories.len(), 102);
     assert_eq!(histories.iter().filter(|history| history.is_linearizable).count(), 23);
-    for HistoryWithKnownVerdict { name, is_linearizable, ops } in histories {
+    for JudgedHistory { name, is_linearizable, ops } in histories {
         let expected =
             if is_linearizable { LinearizationSearchResult::Linearizable } else { LinearizationSearchResult::Illegal };
         assert_eq!(search_linearization(&ops, AMPLE), expected, "{name}: {} operations", ops.len());
@@ -532,11 +532,10 @@ fn search_matches_known_verdicts_on_etcd_histories() {
 fn todc_matches_known_verdicts_on_etcd_histories() {
     let text = load_etcd_histories();
     // It takes long where many operations are open.
-    let quick =
-        |known: &HistoryWithKnownVerdict<'_>| known.ops.iter().filter(|op| op.has_unknown_outcome()).count() < 11;
-    let histories: Vec<HistoryWithKnownVerdict<'_>> = parse_known_histories(&text).into_iter().filter(quick).collect();
+    let quick = |known: &JudgedHistory<'_>| known.ops.iter().filter(|op| op.has_unknown_outcome()).count() < 11;
+    let histories: Vec<JudgedHistory<'_>> = parse_known_histories(&text).into_iter().filter(quick).collect();
     assert!(10 < histories.len());
-    for HistoryWithKnownVerdict { name, is_linearizable, ops } in histories {
+    for JudgedHistory { name, is_linearizable, ops } in histories {
         assert_eq!(is_linearizable_by_todc(&ops), is_linearizable, "{name}");
     }
 }
