@@ -35,6 +35,10 @@ pub(crate) fn acquire_shared_permit() -> ClusterRunPermit {
 
 /// Waits until no other cluster runs, and keeps it so.
 pub(crate) fn acquire_exclusive_permit() -> ClusterRunPermit {
+    // Under nextest each test is a process, so the lock cannot keep the others out.
+    if let Ok(group) = std::env::var("NEXTEST_TEST_GROUP") {
+        assert_eq!(group, "alone", "list this test in .config/nextest.toml");
+    }
     ClusterRunPermit::Alone { _guard: TURN.write() }
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
-use steadfast_cli::launch::{ServerProcess, find_free_port_range, is_port_free, node_start_args};
+use steadfast_cli::launch::{ServerProcess, claim_port, find_free_port_range, is_port_free, node_start_args};
 use steadfast_codec::limits::START_RESERVE_INTERVAL;
 
 use super::eventually;
@@ -230,7 +230,8 @@ pub(crate) fn free_base_port() -> u16 {
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(start) % bases;
         let base = BASES.start + number / 10 * 500 + number % 10 * 10;
-        if (0..=5).flat_map(|n| [0, 100, 200, 300, 400].map(|kind| base + kind + n)).all(is_free) {
+        let mut ports = (0..=5).flat_map(|n| [0, 100, 200, 300, 400].map(|kind| base + kind + n));
+        if claim_port((Ipv4Addr::LOCALHOST, base).into()) && ports.all(is_free) {
             return base;
         }
     }

@@ -10,7 +10,7 @@ mod ready;
 mod scratch;
 
 pub use node::{RedisPlainAndClusterAddrs, die_with_parent, node_start_args};
-pub use ports::{find_free_port_range, is_port_free};
+pub use ports::{claim_port, find_free_port_range, is_port_free};
 pub use process::ServerProcess;
 pub use ready::{ServerStartupWaitError, block_until_ready, wait_until_ready};
 pub use scratch::ScratchDir;

@@ -32,7 +32,7 @@ Examples:
   steadfast jepsen test-all
   steadfast jepsen test-all --profile nightly
 
-`ci` runs every workload and every fault once, in under six minutes on two cores. `nightly` runs
+`ci` runs the main workloads and every fault once, in under six minutes on two cores. `nightly` runs
 every combination and takes hours. Each run has its own directory, next to summary.json and
 junit.xml. A run with too little activity is retried once with another seed; one that found a
 violation never is.
@@ -299,6 +299,8 @@ impl JepsenSuiteProfile {
                 JepsenScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
                 JepsenScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
                 JepsenScenario::new(WorkloadKind::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
+                JepsenScenario::new(WorkloadKind::Lock, &[Kill, Pause], 15),
+                JepsenScenario::new(WorkloadKind::Ephemeral, &[Kill, Partition], 15),
             ],
             Self::Cache => vec![
                 JepsenScenario::new(WorkloadKind::Cache, &[Kill, Transfer], 10),
