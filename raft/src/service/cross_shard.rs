@@ -9,7 +9,7 @@
 //! ```
 //!
 //! If no version has changed, all values were current at the bar. So the first round needs no leader, and a replica
-//! here serves it. Of several calls, those before the first whose shard has changed are answered. A single call that
+//! here serves it, unless a reply needs the leader's clock. Of several calls, those before the first whose shard has changed are answered. A single call that
 //! keeps meeting writes goes to the coordinator after all.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -234,7 +234,8 @@ impl Node {
         stats.reads.inc();
         let is_stale = matches!(consistency, ReadConsistency::Stale { .. });
         let at_hand = (ReadConsistency::Stale { max_staleness: None, min_applied: None }, LOCAL_READ_TIMEOUT);
-        let at_hand = (!is_stale).then(|| (at_hand.0, deadline.min(Instant::now() + at_hand.1)));
+        let reports_time = split.shards.iter().flat_map(|(_, calls)| calls).any(RedisCall::reports_time);
+        let at_hand = (!is_stale && !reports_time).then(|| (at_hand.0, deadline.min(Instant::now() + at_hand.1)));
         for (first_round, until) in at_hand.into_iter().chain(std::iter::repeat_n((consistency, deadline), attempts)) {
             let read = split.shards.iter().map(|(_, calls)| self.read_shard(calls.clone(), first_round, until));
             let mut found = match try_join_all(read).await {
@@ -366,7 +367,11 @@ impl SplitReads {
         (header.shard, header.leader, header.applied) = (ShardId::META, None, Revision(0));
         let mut replies: Vec<_> = found.into_iter().map(|response| response.body.into_iter().skip(1)).collect();
         let merged = self.merges.iter().map(|(indexes, merge)| {
-            let reply = merge.merge(indexes.iter().map(|index| replies[*index].next().expect("each part has a reply")));
+            let mut next = |index: &usize| replies[*index].next().expect("each part has a reply");
+            let reply = match &indexes[..] {
+                [only] if *merge == ReplyMerge::Sum => next(only),
+                parts => merge.merge(parts.iter().map(next).collect()),
+            };
             let is_too_large = 1 < indexes.len() && limits::REPLY_BYTES_MAX < reply.approx_bytes();
             if is_too_large { REPLIES_TOO_LARGE.into() } else { reply }
         });

@@ -170,3 +170,45 @@ fn no_command_overtakes_a_write_whose_outcome_is_unknown() {
         assert_eq!(client.run_inline(&format!("INCR {lock}")).await, ":1", "now its client knows");
     });
 }
+
+#[test]
+fn a_read_that_fails_on_one_of_its_shards_leaves_the_later_replies_in_place() {
+    with_port(6, async |port| {
+        let [string, key, ..] = key_of_each_shard(&port.node);
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline(&format!("MSET {string} 0 {{{key}}}a 1 {{{key}}}b 2")).await;
+        let sent = format!("XREAD STREAMS {string} {key} 0 0\r\nGET {{{key}}}a\r\nMGET {{{key}}}b {string}");
+        let replies = client.run_inline(&sent).await;
+        assert!(replies.starts_with("-WRONGTYPE") && replies.ends_with(" $1 1 *2 $1 2 $1 0"), "{replies}");
+    });
+}
+
+#[test]
+fn a_read_across_shards_sees_a_write_that_keeps_the_revision() {
+    with_distant_nodes(3, async |nodes, [key, other, ..]| {
+        let mut clients: Vec<_> = nodes.ports.iter().map(RespTestClient::connect).collect();
+        clients[0].run_inline(&format!("SET {key} v")).await;
+        for round in 0..27 {
+            let deadline_s = 4_000_000_000 + round as u64;
+            clients[round % 3].run_inline(&format!("MC.TOUCH {key} EXAT {deadline_s}")).await;
+            let replies = clients[round / 9].run_inline(&format!("GET {other}\r\nEXPIRETIME {key}")).await;
+            assert_eq!(replies, format!("$-1 :{deadline_s}"));
+        }
+    });
+}
+
+#[test]
+fn time_left_never_rises_between_reads_across_shards() {
+    with_distant_nodes(3, async |nodes, [key, other, ..]| {
+        let mut clients: Vec<_> = nodes.ports.iter().map(RespTestClient::connect).collect();
+        nodes.network.set_latency(Duration::from_micros(200), Duration::from_millis(30));
+        clients[0].run_inline(&format!("SET {key} v PX 600000")).await;
+        let mut left_ms = Vec::new();
+        for round in 0..90 {
+            let before = if round % 2 == 0 { format!("GET {other}\r\n") } else { String::new() };
+            let replies = clients[round % 3].run_inline(&format!("{before}PTTL {key}")).await;
+            left_ms.push(replies.rsplit_once(':').unwrap().1.parse::<u64>().unwrap());
+        }
+        assert!(left_ms.iter().rev().is_sorted(), "{left_ms:?}");
+    });
+}

@@ -34,6 +34,7 @@ pub struct CommandCost {
     work: CommandWorkFormula,
     reply: ReplySizeClass,
     searches: bool,
+    reports_time: bool,
 }
 
 /// What the steps of a call depend on besides its arguments.
@@ -90,7 +91,7 @@ impl CommandCost {
     pub(crate) const UNBOUNDED: Self = Self::of(CommandWorkFormula::Fixed(UNBOUNDED_STEPS));
 
     const fn of(work: CommandWorkFormula) -> Self {
-        Self { work, reply: ReplySizeClass::Any, searches: false }
+        Self { work, reply: ReplySizeClass::Any, searches: false, reports_time: false }
     }
 
     /// Its reply takes a few bytes.
@@ -111,6 +112,11 @@ impl CommandCost {
     /// As a read, it may visit far more items than it returns.
     pub(crate) const fn with_long_search_flag(self) -> Self {
         Self { searches: true, ..self }
+    }
+
+    /// Its reply counts time from or until now, so it needs the leader's clock.
+    pub(crate) const fn timed_reply(self) -> Self {
+        Self { reports_time: true, ..self }
     }
 }
 
@@ -190,5 +196,10 @@ impl RedisCall {
     /// it would block the shard.
     pub fn may_search_long(&self) -> bool {
         self.cost().searches
+    }
+
+    /// Whether its reply counts time from or until now, which a follower can only estimate.
+    pub fn reports_time(&self) -> bool {
+        self.cost().reports_time
     }
 }

@@ -80,7 +80,7 @@ impl ReplyMerge {
         }
     }
 
-    pub fn merge(&self, replies: impl IntoIterator<Item = RedisReply>) -> RedisReply {
+    pub fn merge(&self, replies: Vec<RedisReply>) -> RedisReply {
         let mut merged = RedisReply::Nil;
         for reply in replies {
             merged = match (merged, reply) {

@@ -76,6 +76,7 @@ pub(crate) const HPERSIST: CommandSpec = CommandSpec {
 pub(crate) const HTTL: CommandSpec = CommandSpec {
     name: "HTTL",
     summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
+    cost: HPERSIST.cost.timed_reply(),
     handler: CommandHandler::Read(|args| parse_httl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
     ..HPERSIST
 };

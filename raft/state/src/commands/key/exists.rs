@@ -1,7 +1,7 @@
 //! Existence and types of keys.
 
-use steadfast_codec::types::{Key, ReleaseVersion};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use steadfast_codec::types::{Key, ReleaseVersion, ValueMetadata};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::commands::cost::CommandCost;
 use crate::commands::hash::HashReadView;
@@ -35,7 +35,7 @@ pub const KEYVERSION: CommandSpec = CommandSpec {
         args.read(|view| {
             let version = keys.iter().fold(0, |hash, key| {
                 let state = view.stored_keyspace().last_revision(key).0 << 1 | u64::from(view.get(key).is_some());
-                xxh3_64_with_seed(&state.to_le_bytes(), hash ^ expired_fields(view, key))
+                xxh3_64_with_seed(&state.to_le_bytes(), hash ^ unrevised_state(view, key))
             });
             Ok(RedisReply::Integer(version.cast_signed()))
         })
@@ -43,10 +43,17 @@ pub const KEYVERSION: CommandSpec = CommandSpec {
     ..EXISTS
 };
 
-/// Counts the fields that have expired and are still stored: only their removal changes the key's revision.
-fn expired_fields(view: &KeyspaceReadView<'_>, key: &Key) -> u64 {
-    let hash = HashReadView::find(view, key).ok().flatten().filter(|_| ReleaseVersion::V0_4 <= view.release());
-    hash.map_or(0, |hash| (hash.stored_fields().len() - hash.live_count()) as u64)
+/// Hashes what reads can see of a key, and what can change without a new revision: fields that have expired and are
+/// still stored, the deadline and marks that memcached's commands set, and whether a miss lease has run out.
+fn unrevised_state(view: &KeyspaceReadView<'_>, key: &Key) -> u64 {
+    let stored = view.get(key).or_else(|| view.stored_keyspace().unexpired_miss_lease(key));
+    let Some(stored) = stored.filter(|_| ReleaseVersion::V0_4 <= view.release()) else { return 0 };
+    let hash = HashReadView::find(view, key).ok().flatten();
+    let expired_fields = hash.map_or(0, |hash| (hash.stored_fields().len() - hash.live_count()) as u64);
+    let ValueMetadata { flags, is_stale, is_claimed } = stored.as_string().map(|it| it.metadata()).unwrap_or_default();
+    let deadline = stored.deadline().map_or(u64::MAX, |it| it.0);
+    let parts = [expired_fields, deadline, flags.into(), is_stale.into(), is_claimed.into()];
+    xxh3_64(parts.map(u64::to_le_bytes).as_flattened())
 }
 
 /// Counts the keys of a database.

@@ -17,7 +17,7 @@ pub(crate) const TTL: CommandSpec = CommandSpec {
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
     category: AclCategory::Keyspace,
     keys: KeySpec::FIRST,
-    cost: CommandCost::ARGUMENTS.short_reply(),
+    cost: CommandCost::ARGUMENTS.short_reply().timed_reply(),
     handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| round_to_seconds(deadline - now))),
 };
 

@@ -43,7 +43,7 @@ pub(crate) const XPENDING: CommandSpec = CommandSpec {
     summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
     category: AclCategory::Stream,
     keys: KeySpec::FIRST,
-    cost: CommandCost::KEYS.with_long_search_flag(),
+    cost: CommandCost::KEYS.with_long_search_flag().timed_reply(),
     handler: CommandHandler::Read(|args| {
         let (key, group) = (args.next_key()?, parse_group_or_consumer_name(args)?);
         if args.remaining() == 0 {

@@ -25,7 +25,7 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
     summary: "Describes a stream, its groups, or a group's consumers.",
     category: AclCategory::Stream,
     keys: KeySpec::SECOND,
-    cost: CommandCost::KEYS.with_long_search_flag(),
+    cost: CommandCost::KEYS.with_long_search_flag().timed_reply(),
     handler: CommandHandler::Read(|args| {
         let what =
             args.next_subcommand(&[("STREAM", "key [option ...]"), ("GROUPS", "key"), ("CONSUMERS", "key group")])?;
