@@ -45,9 +45,9 @@ run_generated_clients() {
 }
 
 run_mutants() {
-    # In a folder of its own, so that no other step finds a server with mutants.
-    cargo build --locked --features mutants --target-dir "$target/mutants"
-    "$target/mutants/debug/steadfast" jepsen mutants --dir "$(mktemp -d "$target/mutants/runs-XXXX")"
+    cargo build --locked --features mutants
+    # Two control runs are enough beside the faults that .ci/run always injects.
+    "$steadfast" jepsen mutants --control 2 --dir "$(mktemp -d "$target/mutants-XXXX")"
 }
 
 run_older_upgrades() {
