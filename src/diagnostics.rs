@@ -13,7 +13,7 @@ use steadfast_client::api::diagnostics::{
     Diagnostics, DiskFacts, FileFacts, MachineFacts, MemoryFacts, MountFacts, PeerRoundTrip, SyncLatency, TimerSettings,
 };
 use steadfast_raft::service::Node;
-use steadfast_raft::service::diagnostics::MeasuredRoundTrip;
+use steadfast_raft::service::status::diagnostics::MeasuredRoundTrip;
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use steadfast_state::entry::eviction::EvictionPolicy;
 
@@ -50,7 +50,7 @@ impl DiagnosticsSource {
         let from_disk = tokio::task::spawn_blocking(move || (find_mount(&directory), free_inodes(&directory)));
         // It is cancelled only if the runtime shuts down.
         let (mount, free_inodes) = from_disk.await.unwrap_or_default();
-        let (measured, process) = (node.measurements(), Process::myself().ok());
+        let (measured, process) = (node.status().measurements(), Process::myself().ok());
         let swapped_kib = process.as_ref().and_then(|it| it.status().ok()?.vmswap);
         Diagnostics {
             now_ms: SystemClock.wall_ms(),
@@ -79,7 +79,7 @@ impl DiagnosticsSource {
                 limit_bytes: self.memory_limit_bytes,
                 data_bytes: measured.data_bytes,
                 data_bytes_max: node.memory_bytes_max(),
-                evicts: node.eviction_policy() != EvictionPolicy::NoEviction,
+                evicts: node.settings().eviction_policy() != EvictionPolicy::NoEviction,
                 overcommit: self.memory_limit_bytes.and_then(|limit| memory::explain_overcommit(limit, node.tuning())),
             },
             round_trips: measured.round_trips.iter().map(round_trip_to_wire).collect(),

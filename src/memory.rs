@@ -14,7 +14,7 @@ use std::time::Duration;
 use procfs::process::Process;
 use steadfast_codec::limits;
 use steadfast_raft::node::NodeTuning;
-use steadfast_raft::service::pubsub::PubSubMemoryBudget;
+use steadfast_raft::service::events::pubsub::PubSubMemoryBudget;
 use tokio::sync::Semaphore;
 
 use crate::allocator;

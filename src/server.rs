@@ -149,9 +149,9 @@ async fn serve_node(
             return Ok(());
         }
     };
-    node.set_channel_budget(memory.pubsub_memory_budget());
+    node.events().set_channel_budget(memory.pubsub_memory_budget());
     let redis_cluster_port = redis_cluster.as_ref().map(|(_, number)| *number);
-    node.set_advertised_client_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
+    node.status().set_advertised_client_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
     let redis_ports = [&redis, &redis_cluster, &memcached].into_iter().flatten().count() as u64;
     let (files, redis_files) = files.map(|files| split_fds_for_http_and_redis(files, redis_ports)).unzip();
     tls.iter().for_each(TlsContext::spawn_reloader);
@@ -185,7 +185,7 @@ async fn serve_node(
     let _sampler = app.start_monitoring();
     listeners.push(ClientListener::start(http_socket, app, tls, node.threads().clone()));
     if config.correctness_probe {
-        node.start_probe();
+        node.status().start_probe();
     }
     tracing::info!(%http, data = %config.data.display(), threads = config.threads, "serving");
     if node.cluster_id().is_none() {

@@ -72,14 +72,14 @@ impl Authenticator {
         deadline: Instant,
     ) -> Result<UserDirectory, AclChangeError> {
         loop {
-            let before = node.users_linearizable(deadline).await?;
+            let before = node.settings().users_linearizable(deadline).await?;
             // Check against the latest users: the node that authenticated the caller may be behind.
             let permission = CommandPermission::new("ACL", AclCategory::Admin, RequiredAccess::Admin);
             node.authorize(|rights| rights.check_access(&permission, [])).map_err(RequestError::from)?;
             let mut users = UserDirectory::clone(&before);
             self.apply_change(edit, &mut users, node.wall_ms()).await?;
             validate_users(&users)?;
-            if users == *before || node.compare_and_set_users(users.clone(), deadline).await? {
+            if users == *before || node.settings().compare_and_set_users(users.clone(), deadline).await? {
                 return Ok(users);
             }
         }

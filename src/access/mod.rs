@@ -87,7 +87,7 @@ impl ClientLogin {
 
 /// Whether the node has no secrets configured, so credentials cannot be checked.
 pub(crate) fn has_no_token_or_users(node: &Node) -> bool {
-    !node.token().is_set() && !node.users().is_ok_and(|users| !users.users.is_empty())
+    !node.token().is_set() && !node.settings().users().is_ok_and(|users| !users.users.is_empty())
 }
 
 impl Authenticator {
@@ -109,7 +109,7 @@ impl Authenticator {
         if name.is_none() && node.token().is_set() && node.token().matches(secret) {
             return Ok(ClientLogin::as_default_user(node, source));
         }
-        let users = match node.users() {
+        let users = match node.settings().users() {
             Ok(users) => users,
             Err(why) if node.cluster_id().is_some() => return Err(LoginError::NotReady(why)),
             Err(_no_cluster) => Arc::default(),

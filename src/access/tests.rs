@@ -143,7 +143,7 @@ fn concurrent_acl_changes_are_all_kept() {
     run_with_users(1, async |node, gate| {
         let changes = ["a", "b", "c", "d"].map(|name| set_user_change(name, AclUserEdit::Enable(true)));
         join_all(changes.iter().map(async |it| change_acl(&gate, &node, it).await.unwrap())).await;
-        assert_eq!(node.users().unwrap().users.len(), 8);
+        assert_eq!(node.settings().users().unwrap().users.len(), 8);
     });
 }
 

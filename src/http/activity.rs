@@ -85,7 +85,7 @@ impl NodeActivity {
             sleep(Duration::from_millis(SAMPLE_INTERVAL_MS - node.wall_ms() % SAMPLE_INTERVAL_MS)).await;
             let at_ms = (node.wall_ms() + SAMPLE_INTERVAL_MS / 2) / SAMPLE_INTERVAL_MS * SAMPLE_INTERVAL_MS;
             let now = self.totals(&node);
-            let data_bytes = node.data_bytes();
+            let data_bytes = node.status().data_bytes();
             let sample = ActivitySample { at_ms, data_bytes, resident_bytes: resident_bytes(), ..now.since(&before) };
             let mut samples = self.samples.lock();
             // The clock may have been set back.
@@ -101,7 +101,12 @@ impl NodeActivity {
 
     fn totals(&self, node: &Node) -> Totals {
         let http = self.http.lock().clone();
-        Totals { http, redis: self.redis_ports.totals(), cache: node.cache_stats(), evicted: node.evictions_by_shard() }
+        Totals {
+            http,
+            redis: self.redis_ports.totals(),
+            cache: node.status().cache_stats(),
+            evicted: node.status().evictions_by_shard(),
+        }
     }
 }
 

@@ -77,7 +77,7 @@ fn parse_authorization(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
 
 /// Adds a Basic challenge to a 401 once users exist: some clients send passwords only when challenged.
 pub(super) fn add_basic_challenge(node: &Node, response: &mut Response) {
-    if response.status() == StatusCode::UNAUTHORIZED && node.users().is_ok_and(|it| !it.users.is_empty()) {
+    if response.status() == StatusCode::UNAUTHORIZED && node.settings().users().is_ok_and(|it| !it.users.is_empty()) {
         let basic = HeaderValue::from_static("Basic realm=\"steadfast\", charset=\"UTF-8\"");
         response.headers_mut().append(WWW_AUTHENTICATE, basic);
     }
@@ -145,7 +145,7 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 mod tests {
     use http_body_util::BodyExt;
     use serde_json::Value;
-    use steadfast_raft::service::pubsub::notifications::NotifyFlags;
+    use steadfast_raft::service::events::pubsub::notifications::NotifyFlags;
 
     use super::*;
     use crate::access::edit::{AclChange, AclUserEdit};
@@ -259,7 +259,7 @@ mod tests {
             text
         }
         run_test_on_in_memory_http(1, async |connection| {
-            connection.app.node.set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
+            connection.app.node.events().set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
             let mut watch = connection.send_request(Some("writer"), "GET /v1/watch", "").await;
             let mut messages = connection.send_request(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;
             for key in ["secret", "app:first"] {

@@ -104,7 +104,7 @@ impl KeyListCursor {
                 bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
                 with_values: false,
             };
-            let page = node.list_keys(scan, consistency, &[], deadline).await?;
+            let page = node.keys().list_keys(scan, consistency, &[], deadline).await?;
             let mut positions = page.keys.iter().map(|listed| key_after(&listed.key));
             if let Some(found) = positions.find(|position| xxh3_64(position) == hash) {
                 return Ok(found);

@@ -62,14 +62,14 @@ pub(super) async fn handle_list(
     let (consistency, label) = parse_list_consistency(request.uri())?;
     let (db, deadline) = (scan.db, started + timeout);
     let from = cursor.resolve(node, consistency, deadline).await;
-    let from = from.map_err(|error| list_error_to_problem(&error, &node.status()))?;
+    let from = from.map_err(|error| list_error_to_problem(&error, &node.status().cluster()))?;
     let _turn = if scan.with_values { capacity.acquire_page_permit().await } else { None };
     let size = capacity.responses.reserve_page();
     let scan = KeyScanRangeAndLimits { from, bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let with_values = scan.with_values;
-    let to_problem = |error| list_error_to_problem(&error, &node.status());
-    let mut page = node.list_keys(scan, consistency, &[], deadline).await.map_err(to_problem)?;
+    let to_problem = |error| list_error_to_problem(&error, &node.status().cluster());
+    let mut page = node.keys().list_keys(scan, consistency, &[], deadline).await.map_err(to_problem)?;
     let respond = |page| {
         let mut response = json_response(StatusCode::OK, &render_page(page, cluster, db, bytes_max));
         response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static(label));
@@ -100,7 +100,7 @@ async fn read_again(
     deadline: Instant,
 ) -> Result<Option<ListedKey>, RequestError> {
     let key = Key::new(db, listed.key.clone()).expect("it is stored");
-    let found = node.get(key, consistency, deadline).await?.body;
+    let found = node.keys().get(key, consistency, deadline).await?.body;
     Ok(found.map(|FoundKey { content, revision, expires_in }| {
         let (kind, content) = match content {
             ValueOrType::Value(value) => (ValueType::String, Some(KeyContent::Value(value))),

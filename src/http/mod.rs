@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::inspect::InspectionTopic;
+use steadfast_raft::service::status::inspect::InspectionTopic;
 use steadfast_raft::sys::runtime::{Task, spawn};
 
 use self::activity::NodeActivity;
@@ -108,7 +108,7 @@ impl HttpSharedState {
     /// Starts to sample the node's activity, and to answer other nodes' questions about it.
     pub(crate) fn start_monitoring(self: &Arc<Self>) -> Task<()> {
         let app = Arc::downgrade(self);
-        self.node.set_inspection_handler(
+        self.node.status().set_inspection_handler(
             InspectionTopic::Http,
             Box::new(move |target| Box::pin(router::answer_peer(app.upgrade(), target))),
         );

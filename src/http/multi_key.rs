@@ -232,7 +232,7 @@ async fn execute_item(
         if values.is_exhausted() {
             return exhaust_budget_and_fail_item(values);
         }
-        return match node.get(key, consistency, deadline).await {
+        return match node.keys().get(key, consistency, deadline).await {
             Ok(read) => get_result_to_item(&read, values),
             Err(error) => request_error_item(&error, ReadOrWrite::Read, node),
         };
@@ -296,7 +296,7 @@ fn write_result_to_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option
 }
 
 fn request_error_item(error: &RequestError, wanted: ReadOrWrite, node: &Node) -> Item {
-    problem_item(&request_error_to_problem(error, wanted, &node.status()))
+    problem_item(&request_error_to_problem(error, wanted, &node.status().cluster()))
 }
 
 fn problem_item(problem: &Problem) -> Item {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::NodeId;
-use steadfast_raft::service::inspect::InspectionTopic;
+use steadfast_raft::service::status::inspect::InspectionTopic;
 
 use super::app::HttpSharedState;
 use super::problem::ErrorCode;
@@ -19,8 +19,12 @@ use super::response::HttpHandlerResult;
 pub(super) async fn fetch(app: &HttpSharedState, node: NodeId, target: &str) -> Result<Bytes, Box<Problem>> {
     let unreachable =
         |why: String| ErrorCode::NodeUnreachable.with_detail(format!("node {node} gave no answer: {why}"));
-    let answer =
-        app.node.inspect_peer(node, InspectionTopic::Http, target.to_owned().into()).await.map_err(unreachable)?;
+    let answer = app
+        .node
+        .status()
+        .inspect_peer(node, InspectionTopic::Http, target.to_owned().into())
+        .await
+        .map_err(unreachable)?;
     match answer.split_first() {
         Some((1, _)) => Ok(answer.slice(1..)),
         _ => Err(serde_json::from_slice(answer.get(1..).unwrap_or_default())

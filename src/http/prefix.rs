@@ -8,7 +8,7 @@ use bytes::Bytes;
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
+use steadfast_raft::service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
@@ -41,6 +41,7 @@ pub(super) async fn handle_delete_prefix(
     let prefix = parse_prefix_body(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     // Checked first, so that a denial is logged only as one: those lines are rate-limited.
     app.node
+        .keys()
         .authorize_delete_prefix(db, &prefix)
         .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
 
@@ -48,7 +49,7 @@ pub(super) async fn handle_delete_prefix(
     let login = app.login.clone().unwrap_or_else(default);
     // The prefix is not logged: it may be a whole key.
     let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
-    match app.node.delete_prefix(Some(db), &prefix, deadline).await {
+    match app.node.keys().delete_prefix(Some(db), &prefix, deadline).await {
         Ok(DeletePrefixResult { deleted, complete }) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));
@@ -75,7 +76,9 @@ fn parse_prefix_body(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
 
 fn prefix_error_to_problem(app: &HttpSharedState, error: &DeletePrefixError) -> Box<Problem> {
     match error {
-        DeletePrefixError::NotApplied(error) => request_error_to_problem(error, ReadOrWrite::Write, &app.node.status()),
+        DeletePrefixError::NotApplied(error) => {
+            request_error_to_problem(error, ReadOrWrite::Write, &app.node.status().cluster())
+        }
         DeletePrefixError::Interrupted(error) => {
             let title = "Some keys may have been deleted";
             let hint = "the same request deletes the rest, including keys written since";

@@ -157,7 +157,7 @@ impl HttpRoute {
 async fn show_here_or_at_peer(app: &HttpSharedState, show: PerNodeHandler, uri: Uri) -> HttpHandlerResult {
     match QueryParams::pick(&uri, &[QueryParam::Node])?.number(QueryParam::Node)?.map(NodeId) {
         Some(node) if node != app.node.id() => {
-            if !app.node.status().nodes.iter().any(|it| it.node == node) {
+            if !app.node.status().cluster().nodes.iter().any(|it| it.node == node) {
                 return Err(ErrorCode::NoSuchNode.with_detail(format!("this cluster has no node {node}")));
             }
             Ok(encoded_json_response(StatusCode::OK, peers::fetch(app, node, &uri.to_string()).await?))

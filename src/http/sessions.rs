@@ -14,9 +14,9 @@ use steadfast_client::api::session::{
 use steadfast_codec::limits;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{LockRelease, LockWait};
 use steadfast_raft::service::modifiers::WriteModifiers;
 use steadfast_raft::service::sessions::SessionTtl;
+use steadfast_raft::service::sessions::{LockRelease, LockWait};
 use steadfast_state::entry::session::{ClaimState, LockClaim, LockInfo, LockName, LockRequest, SessionId, SessionInfo};
 use tokio::time::Instant;
 
@@ -36,7 +36,7 @@ pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, reque
     let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=10s");
     let ttl_ms = duration::parse_ms(query.get(QueryParam::Ttl).unwrap_or(TTL_DEFAULT));
     let ttl = SessionTtl::from_ms(ttl_ms.map_err(|it| refuse(it.to_string()))?).map_err(|it| refuse(it.to_string()))?;
-    let session = app.node.open_session(ttl, Instant::now() + timeout).await.map_err(write_problem(app))?;
+    let session = app.node.sessions().open(ttl, Instant::now() + timeout).await.map_err(write_problem(app))?;
     Ok(json_response(StatusCode::CREATED, &session_view(session)))
 }
 
@@ -46,26 +46,26 @@ pub(super) async fn keep_alive(
     request: Request,
 ) -> HttpHandlerResult {
     let (id, deadline) = parse_session_request(&request)?;
-    let session = app.node.keep_session_alive(id, deadline).await.map_err(write_problem(app))?;
+    let session = app.node.sessions().keep_alive(id, deadline).await.map_err(write_problem(app))?;
     Ok(json_response(StatusCode::OK, &session_view(session)))
 }
 
 pub(super) async fn inspect(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let (id, deadline) = parse_session_request(&request)?;
-    let session = app.node.inspect_session(id, deadline).await.map_err(read_problem(app))?;
+    let session = app.node.sessions().inspect(id, deadline).await.map_err(read_problem(app))?;
     Ok(json_response(StatusCode::OK, &session_view(session)))
 }
 
 pub(super) async fn close(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let (id, deadline) = parse_session_request(&request)?;
-    app.node.close_session(id, deadline).await.map_err(write_problem(app))?;
+    app.node.sessions().close(id, deadline).await.map_err(write_problem(app))?;
     Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
 pub(super) async fn list(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let (query, timeout) = parse_query(&request, &[QueryParam::After])?;
     let after = SessionId(query.number(QueryParam::After)?.unwrap_or(0));
-    let sessions = app.node.list_sessions(after, Instant::now() + timeout).await.map_err(read_problem(app))?;
+    let sessions = app.node.sessions().list(after, Instant::now() + timeout).await.map_err(read_problem(app))?;
     Ok(json_response(StatusCode::OK, &SessionsView { sessions: sessions.into_iter().map(session_view).collect() }))
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn acquire(
     let value = body::read_body(request.into_body(), limits::TEXT_BYTES_MAX, Instant::now() + timeout).await?;
     let value = String::from_utf8(value.into()).or(Err(ErrorCode::BadLock.with_detail("the value is not UTF-8")))?;
     let (request, mut draining) = (LockRequest { lock, session, permits, value }, caller.draining.clone());
-    let state = node.acquire_lock(request, wait, keeps_place, draining.wait_for_end()).await;
+    let state = node.sessions().acquire_lock(request, wait, keeps_place, draining.wait_for_end()).await;
     match state.map_err(write_problem(app))? {
         ClaimState::Granted { token } => Ok(json_response(StatusCode::OK, &LockGrant { fence: token })),
         ClaimState::Waiting { .. } => Ok(empty_response(StatusCode::ACCEPTED)),
@@ -102,7 +102,8 @@ pub(super) async fn release(
     let (node, token) = (with_idempotency_key(app, &request, &query)?, query.number(QueryParam::Fence)?);
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
     let (deadline, mut draining) = (Instant::now() + timeout, caller.draining.clone());
-    node.release_lock(LockRelease { lock, session, token }, deadline, draining.wait_for_end())
+    node.sessions()
+        .release_lock(LockRelease { lock, session, token }, deadline, draining.wait_for_end())
         .await
         .map_err(write_problem(app))?;
     Ok(empty_response(StatusCode::NO_CONTENT))
@@ -112,7 +113,7 @@ pub(super) async fn show(app: &HttpSharedState, caller: &HttpConnectionContext, 
     let (query, timeout) = parse_query(&request, &[QueryParam::After, QueryParam::Wait])?;
     let (lock, known) = (parse_lock_name(request.uri())?, query.number(QueryParam::After)?.unwrap_or(0));
     let (wait, mut draining) = (parse_wait(&query, timeout)?, caller.draining.clone());
-    let info = app.node.wait_for_new_holder(lock, known, wait, draining.wait_for_end()).await;
+    let info = app.node.sessions().wait_for_new_holder(lock, known, wait, draining.wait_for_end()).await;
     let LockInfo { holder_count, waiter_count, holders, waiters } = info.map_err(read_problem(app))?;
     let [holders, waiters] = [holders, waiters].map(|claims| claims.into_iter().map(claim_view).collect());
     Ok(json_response(StatusCode::OK, &LockView { holders, waiters, holder_count, waiter_count }))
@@ -173,11 +174,11 @@ fn parse_wait(query: &QueryParams<'_>, timeout: Duration) -> Result<LockWait, Bo
 }
 
 fn write_problem(app: &HttpSharedState) -> impl FnOnce(RequestError) -> Box<Problem> {
-    move |error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status())
+    move |error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster())
 }
 
 fn read_problem(app: &HttpSharedState) -> impl FnOnce(RequestError) -> Box<Problem> {
-    move |error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status())
+    move |error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status().cluster())
 }
 
 fn empty_response(status: StatusCode) -> Response {

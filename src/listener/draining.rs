@@ -9,7 +9,7 @@
 
 use std::future::pending;
 
-use steadfast_raft::service::blocking::WaitEnd;
+use steadfast_raft::service::sessions::WaitEnd;
 use tokio::sync::watch;
 
 use super::socket::SharedSocketReadHalf;

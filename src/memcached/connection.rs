@@ -157,7 +157,7 @@ impl MemcachedSession {
     }
 
     fn exceeds_namespace_limit(&self, request: &MemcachedRequest) -> bool {
-        let namespaces = self.port.node.namespaces();
+        let namespaces = self.port.node.settings().namespaces();
         let index = namespaces.binary_search_by_key_prefix(&request.key).ok().filter(|_| self.login_deadline.is_none());
         let bytes_max = index.and_then(|index| namespaces.list()[index].value_bytes_max);
         bytes_max.is_some_and(|bytes_max| bytes_max < request.value.len() as u64)
@@ -166,7 +166,7 @@ impl MemcachedSession {
     /// Checks each call by itself, so that a refusal does not fail others in its batch.
     fn check_call(&self, (operation, args): OperationAndArgs) -> Result<RedisCall, Failure> {
         let check = || {
-            let call = self.port.node.parse_call(Database::ZERO, operation.name.as_bytes(), args)?;
+            let call = self.port.node.commands().parse_call(Database::ZERO, operation.name.as_bytes(), args)?;
             self.login.node.authorize(|rights| rights.check_call(&call))?;
             Ok(call)
         };
@@ -217,8 +217,12 @@ impl MemcachedSession {
     /// who may only read, the read still holds.
     async fn ask_to_recache(&self, request: &MemcachedRequest, call: OperationAndArgs, read: Response) -> Response {
         let Ok(call) = self.check_call(call) else { return read };
-        let asked =
-            self.login.node.run_calls(&mut vec![call], ReadConsistency::Linearizable, self.port.deadline()).await;
+        let asked = self
+            .login
+            .node
+            .keys()
+            .run_calls(&mut vec![call], ReadConsistency::Linearizable, self.port.deadline())
+            .await;
         let won = match asked.map(|mut response| response.body.pop()) {
             Ok(Some(RedisReply::Integer(cas @ 1..))) => Some(Revision(cas.unsigned_abs())),
             Ok(Some(RedisReply::Integer(_) | RedisReply::Nil | RedisReply::Status(_))) => None,
@@ -380,7 +384,7 @@ impl MemcachedSession {
 
     async fn flush(&self, delay: Option<Expiry>) -> Result<(), Failure> {
         self.login.node.authorize(|rights| rights.check_access(&FLUSH, [&b""[..]]))?;
-        let (node, now) = (&self.port.node, self.port.node.cluster_time());
+        let (node, now) = (&self.port.node, self.port.node.keys().cluster_time());
         let delay_ms = delay.map_or(0, |delay| delay.ms_after(now.0));
         let what =
             if delay_ms == 0 { "flush_all".to_owned() } else { format!("flush_all {}", delay_ms.div_ceil(1_000)) };
@@ -388,7 +392,7 @@ impl MemcachedSession {
         let flushed = if delay_ms == 0 {
             self.flush_now().await
         } else {
-            let scheduled = node.schedule_flush(LogTime(now.0 + delay_ms), self.port.deadline()).await;
+            let scheduled = node.keys().schedule_flush(LogTime(now.0 + delay_ms), self.port.deadline()).await;
             scheduled.map_err(|error| self.port.request_error_to_redis_error(&error, None, true))
         };
         change.outcome = match &flushed {
@@ -402,11 +406,11 @@ impl MemcachedSession {
     /// As in memcached, this takes the place of a delayed flush.
     async fn flush_now(&self) -> Result<(), Failure> {
         let (port, node) = (&self.port, &self.port.node);
-        let replaced = node.scheduled_flush(port.deadline()).await;
+        let replaced = node.keys().scheduled_flush(port.deadline()).await;
         let replaced = replaced.map_err(|error| port.request_error_to_redis_error(&error, None, true))?;
         flush_keys(port, Some(Database::ZERO)).await?;
         let Some(time) = replaced else { return Ok(()) };
-        node.cancel_flush(time, port.deadline()).await.map_err(|error| {
+        node.keys().cancel_flush(time, port.deadline()).await.map_err(|error| {
             let why = format!("the keys are deleted, but the delayed flush may still run: {error}; send it again");
             Failure::new(FailureKind::OutcomeUnknown, why)
         })

@@ -16,7 +16,7 @@ pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
             ("maxbytes", limit_bytes.to_string()),
             ("maxconns", port.connections.connections_max.to_string()),
             ("tcpport", port.number.to_string()),
-            ("item_size_max", port.node.request_limits().value_bytes_max.to_string()),
+            ("item_size_max", port.node.commands().request_limits().value_bytes_max.to_string()),
             ("cas_enabled", "yes".to_owned()),
         ],
         b"items" | b"slabs" | b"sizes" | b"conns" | b"cachedump" => Vec::new(),
@@ -29,7 +29,7 @@ pub(super) fn stats(port: &RedisPortState, group: &[u8]) -> MemcachedResponse {
 }
 
 fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, String)> {
-    let (counters, items) = (port.counters.sum(), port.node.local_db_totals(Database::ZERO));
+    let (counters, items) = (port.counters.sum(), port.node.status().local_db_totals(Database::ZERO));
     let calls: BTreeMap<_, _> = counters.calls_by_name().collect();
     let count = |names: &[&str]| names.iter().filter_map(|name| calls.get(*name)).sum::<u64>();
     let numbers = [
@@ -52,7 +52,7 @@ fn general_stats(port: &RedisPortState, limit_bytes: u64) -> Vec<(&'static str, 
         ("limit_maxbytes", limit_bytes),
         ("bytes", items.bytes),
         ("curr_items", items.keys as u64),
-        ("evictions", port.node.removed_key_counts().evicted),
+        ("evictions", port.node.status().removed_key_counts().evicted),
     ];
     let versions = [("version", MEMCACHED_VERSION), ("steadfast_version", env!("CARGO_PKG_VERSION"))];
     let numbers = numbers.map(|(name, number)| (name, number.to_string()));

@@ -92,9 +92,9 @@ fn packet(opcode: u8, extras: &[u8], key: &[u8], value: &[u8]) -> Vec<u8> {
 
 async fn run_redis(node: &Node, command: &str) {
     let mut words = command.split(' ').map(|word| bytes::Bytes::from(word.to_owned()));
-    let call = node.parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
+    let call = node.commands().parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(10);
-    let replies = node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline).await.unwrap().body;
+    let replies = node.keys().run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline).await.unwrap().body;
     assert_eq!(replies[0].failure(), None, "{command}");
 }
 
@@ -285,7 +285,7 @@ fn namespace_limits_hold_for_values_and_touches() {
             value_bytes_max: Some(600),
         };
         let deadline = Instant::now() + Duration::from_secs(10);
-        node.edit_namespaces(|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();
+        node.settings().edit_namespaces(|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();
         let mut client = MemcachedTestClient::connect(&open_port(&node, None));
         client.check("ma n:count N0 t|md n:count q|ms n:a 1|v|mg n:a t|", "HD t100|HD|HD t100|").await;
         let store = |key, bytes| format!("ms {key} {bytes}|{}|", "v".repeat(bytes));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::WaitEnd;
+use steadfast_raft::service::sessions::WaitEnd;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};

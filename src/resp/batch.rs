@@ -159,11 +159,11 @@ impl ShardBatch {
         let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let mut stages = None;
         let result = if shares_limits && !has_overflow {
-            Box::pin(node.run_calls_or_undo(calls.clone(), deadline)).await.map(replies_unless_undone)
+            Box::pin(node.keys().run_calls_or_undo(calls.clone(), deadline)).await.map(replies_unless_undone)
         } else if has_overflow {
-            Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await.map(replies_unless_undone)
+            Box::pin(node.keys().exec_transaction(Vec::new(), calls.clone(), deadline)).await.map(replies_unless_undone)
         } else {
-            node.run_calls(calls, consistency, deadline).await.map(|response| {
+            node.keys().run_calls(calls, consistency, deadline).await.map(|response| {
                 stages = response.stages;
                 Ok(response.body)
             })

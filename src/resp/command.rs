@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_raft::service::pubsub::SubscriptionKind;
+use steadfast_raft::service::events::pubsub::SubscriptionKind;
 use steadfast_state::commands::args::{
     ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, wrong_arity_error,
 };
@@ -329,7 +329,8 @@ impl ConnectionCommandTable {
             return if is_syntax { SYNTAX_ERROR } else { wrong_arity_error(command.name) };
         }
         if CommandSpec::by_name(&words[0]).is_some() {
-            let call = session.port.node.parse_call(session.db_for_next_command(), &words[0], words[1..].to_vec());
+            let call =
+                session.port.node.commands().parse_call(session.db_for_next_command(), &words[0], words[1..].to_vec());
             return call.err().unwrap_or(SYNTAX_ERROR);
         }
         let mut args = String::new();

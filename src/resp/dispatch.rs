@@ -182,10 +182,10 @@ impl RedisSession {
             && let [name, hash, ..] = &args[..]
             && is_evalsha(name)
             && !self.needs_login()
-            && !self.port.node.has_script(hash)
+            && !self.port.node.commands().has_script(hash)
             && fetched.insert(hash.clone())
         {
-            Box::pin(self.port.node.fetch_scripts(std::slice::from_ref(hash))).await;
+            Box::pin(self.port.node.commands().fetch_scripts(std::slice::from_ref(hash))).await;
         }
     }
 
@@ -320,7 +320,7 @@ impl RedisSession {
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             if runs_now.is_some_and(|it| it.name == "KEYS") && reply.is_too_large() {
                 let deadline = Instant::now() + limits::TIMEOUT_MAX;
-                let open = Box::pin(self.login.node.stream_keys(self.db, args[1].clone(), deadline));
+                let open = Box::pin(self.login.node.keys().stream_keys(self.db, args[1].clone(), deadline));
                 Box::pin(send_streamed(open, self.protocol, 0, wire)).await?;
                 RedisReply::Done
             } else {
@@ -367,7 +367,7 @@ impl RedisSession {
         {
             return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
-        match self.port.node.validate_call(self.db, number, args) {
+        match self.port.node.commands().validate_call(self.db, number, args) {
             Ok(call) => match call.blocking_spec() {
                 Some(wait) => ClassifiedRedisCommand::Blocking(call, wait),
                 None => ClassifiedRedisCommand::Batched(call),
@@ -428,7 +428,7 @@ impl RedisSession {
                 && is_keyword(subcommand, "LOAD")
             {
                 // An `EVALSHA` after it is parsed before `EXEC`, which loads it again and reports any error.
-                drop(self.port.node.load_script(text).await);
+                drop(self.port.node.commands().load_script(text).await);
             }
             let mut call = self.parse_for_transaction(command, args);
             if command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ModifiesTransaction))
@@ -473,7 +473,7 @@ impl RedisSession {
                 return Err("the channel's name is too long".into());
             }
             if command.accepts_arg_count(args) && concerns_all_keys(args) {
-                match self.port.node.keyspace_call(self.db_for_next_command(), deep_copy_args(args)) {
+                match self.port.node.commands().keyspace_call(self.db_for_next_command(), deep_copy_args(args)) {
                     Err(_) if command.has_flag(ConnectionCommandFlag::DeferredInMulti) => return Ok(None),
                     call => return call.map(Some),
                 }
@@ -490,7 +490,7 @@ impl RedisSession {
         let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
             return Err(COMMANDS.unhandled_command_error(self, args));
         };
-        match self.port.node.validate_call(self.db_for_next_command(), number, deep_copy_args(&args[1..])) {
+        match self.port.node.commands().validate_call(self.db_for_next_command(), number, deep_copy_args(&args[1..])) {
             Err(why) if is_error_deferred_to_exec(operation, args.len() - 1, &why) => Ok(None),
             parsed => parsed.map(Some),
         }
@@ -504,8 +504,8 @@ fn check_size(command: Option<&ConnectionCommandSpec>, args: &[Bytes], node: &No
     const BYTES_MAX: usize = 4 * WORD_BYTES_MAX;
     let Some(command) = command else { return Ok(()) };
     if command.has_flag(ConnectionCommandFlag::Publishes) || command.name == "ECHO" {
-        let value = Value::within(args[args.len() - 1].clone(), node.request_limits().value_bytes_max);
-        return value.map(drop).map_err(|why| Failure::from(why).with_suffix(node.request_limits_hint()));
+        let value = Value::within(args[args.len() - 1].clone(), node.commands().request_limits().value_bytes_max);
+        return value.map(drop).map_err(|why| Failure::from(why).with_suffix(node.commands().request_limits_hint()));
     }
     let lengths = || args.iter().map(Bytes::len);
     if lengths().any(|len| WORD_BYTES_MAX < len) || BYTES_MAX < lengths().sum() {

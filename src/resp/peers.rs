@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{Decode, Encode};
-use steadfast_raft::service::inspect::InspectionTopic;
+use steadfast_raft::service::status::inspect::InspectionTopic;
 
 use super::client_id::is_id_of_node;
 use super::port::RedisPortState;
@@ -18,7 +18,7 @@ impl RedisPortState {
     /// Answers the other nodes' questions about this port's clients, for as long as it lives.
     pub(crate) fn answer_peers(self: &Arc<Self>) {
         let port = Arc::downgrade(self);
-        self.node.set_inspection_handler(
+        self.node.status().set_inspection_handler(
             InspectionTopic::RedisClients,
             Box::new(move |question| Box::pin(ready(port.upgrade().and_then(|port| port.answer(question))))),
         );
@@ -39,7 +39,12 @@ impl RedisPortState {
 
     /// Returns the answers of the other nodes, without those that give none.
     pub(super) async fn ask_peers<T: Decode>(&self, question: &ClientQuestion) -> Vec<T> {
-        let peers = self.node.redis_nodes().into_iter().filter(|it| it.is_up && !it.is_local && self.cluster.is_none());
+        let peers = self
+            .node
+            .status()
+            .redis_nodes()
+            .into_iter()
+            .filter(|it| it.is_up && !it.is_local && self.cluster.is_none());
         let ask = async |peer: NodeId| {
             let answer = question.ask(&self.node, peer).await;
             answer.inspect_err(|why| tracing::debug!(%peer, why, "the clients of a node are left out")).ok()
@@ -49,7 +54,7 @@ impl RedisPortState {
 
     /// Returns the other node that has given out a client id.
     pub(super) fn peer_of_client(&self, id: u64) -> Option<NodeId> {
-        let peers = self.node.redis_nodes().into_iter().filter(|it| !it.is_local && self.cluster.is_none());
+        let peers = self.node.status().redis_nodes().into_iter().filter(|it| !it.is_local && self.cluster.is_none());
         peers.map(|it| it.node).find(|node| is_id_of_node(id, *node))
     }
 }

@@ -20,8 +20,8 @@ use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::cross_shard::CallPlacement;
-use steadfast_raft::service::large_replies::MgetItem;
+use steadfast_raft::service::commands::placement::CallPlacement;
+use steadfast_raft::service::keys::large_replies::MgetItem;
 use steadfast_state::commands::nulls::NullArrays;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -271,20 +271,24 @@ impl CommandPipeline {
     /// Takes the only command, which needs no grouping: most clients send one at a time.
     fn take_lone_command(&mut self, port: &RedisPortState) -> Option<ShardBatch> {
         let ([lone], None) = (&self.waiting[..], self.large_read_at) else { return None };
-        let CallPlacement::Shard(shard) = port.node.call_placement_fn()(&lone.call, lone.slot) else { return None };
+        let CallPlacement::Shard(shard) = port.node.commands().call_placement_fn()(&lone.call, lone.slot) else {
+            return None;
+        };
         Some(ShardBatch::with_commands(shard, std::mem::take(&mut self.waiting)))
     }
 
     /// Takes the commands of the next round.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
         let is_first_round = self.waiting.len() == self.results.len();
-        let bounds =
-            WriteBatchLimits { commands_max: self.writes_max, takes_reads: port.node.exceeding_limit_aborts_txn() };
+        let bounds = WriteBatchLimits {
+            commands_max: self.writes_max,
+            takes_reads: port.node.commands().exceeding_limit_aborts_txn(),
+        };
         let mut batches: Vec<ShardBatch> = Vec::new();
         let mut later = Vec::new();
         let ready =
             self.large_read_at.map_or(self.waiting.len(), |at| self.waiting.partition_point(|it| it.position < at));
-        let (place, can_cross) = (port.node.call_placement_fn(), port.node.can_cross_shards());
+        let (place, can_cross) = (port.node.commands().call_placement_fn(), port.node.commands().can_cross_shards());
         let planner = RoundPlanner {
             place: |command: &PipelinedCall| place(&command.call, command.slot),
             // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
@@ -399,10 +403,10 @@ impl CommandPipeline {
         let mut unavailable = BTreeSet::new();
         if is_outage && !is_unknown && goes_on && (is_gathered || port.order == PipelineOrder::Connection) {
             let deadline = Instant::now() + port.timeout.duration / PROBE_TIMEOUT_DIVISOR;
-            unavailable = port.node.unavailable_shards(deadline).await;
+            unavailable = port.node.commands().unavailable_shards(deadline).await;
         }
         unavailable.extend(batch.shard.filter(|_| !is_gathered));
-        let place = port.node.call_placement_fn();
+        let place = port.node.commands().call_placement_fn();
         let is_hit = |command: &PipelinedCall| match place(&command.call, command.slot) {
             CallPlacement::Shard(Some(shard)) => unavailable.contains(&shard),
             CallPlacement::Shard(None) | CallPlacement::SeveralShards => true,

@@ -9,8 +9,8 @@ use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::BlockedClientQueues;
-use steadfast_raft::service::cross_shard::CallPlacement;
+use steadfast_raft::service::commands::placement::CallPlacement;
+use steadfast_raft::service::keys::blocking::BlockedClientQueues;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
@@ -104,7 +104,7 @@ impl RedisPortState {
         let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
         // Cluster clients get redirects.
         let route = if cluster.is_some() { ForwardingMode::Redirect } else { ForwardingMode::Proxy };
-        let capacity = Arc::new(RedisPortMemoryBudgets::new(memory, node.unread_reply_bytes()));
+        let capacity = Arc::new(RedisPortMemoryBudgets::new(memory, node.keys().unread_reply_bytes()));
         let mut slow_commands = SlowCommands::default();
         Self {
             protocol,
@@ -150,7 +150,7 @@ impl RedisPortState {
 
     /// Whether it sends clients away, because the node has lost its majority.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.sentinel.is_some() && self.node.is_cut_off()
+        self.sentinel.is_some() && self.node.status().is_cut_off()
     }
 
     pub(super) fn client_ids(&self) -> ClientIdRange {
@@ -186,12 +186,13 @@ impl RedisPortState {
 
     /// Whether a call needs several shards, or is a script that has needed them.
     pub(super) fn crosses_shards(&self, call: &RedisCall) -> bool {
-        call.slot().is_some_and(|slot| self.node.call_placement_fn()(call, slot) == CallPlacement::SeveralShards)
+        call.slot()
+            .is_some_and(|slot| self.node.commands().call_placement_fn()(call, slot) == CallPlacement::SeveralShards)
     }
 
     /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.
     pub(super) async fn sync_libraries(&self) -> Result<(), Failure> {
-        let synced = self.node.wait_for_latest_libraries(self.deadline()).await;
+        let synced = self.node.settings().confirm_latest(self.deadline()).await;
         synced.map_err(|error| self.request_error_to_redis_error(&error, None, false))
     }
 

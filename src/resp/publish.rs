@@ -2,7 +2,7 @@
 //! sent before the first reply is awaited.
 
 use bytes::Bytes;
-use steadfast_raft::service::pubsub::{PendingSubscriberCount, SubscriptionKind};
+use steadfast_raft::service::events::pubsub::{PendingSubscriberCount, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 
@@ -27,7 +27,7 @@ impl PendingPublish {
         }
         let to =
             if is_keyword(&args[0], "PUBLISH") { SubscriptionKind::Channel } else { SubscriptionKind::ShardChannel };
-        let sent = session.port.node.publish_and_count(to, &args[1], &args[2]).await;
+        let sent = session.port.node.events().publish_and_count(to, &args[1], &args[2]).await;
         Self(sent.map_err(|error| error.to_string().into()))
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{Decode, DecodeError, Encode, LIST32, layout};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::inspect::InspectionTopic;
+use steadfast_raft::service::status::inspect::InspectionTopic;
 use tokio::time::timeout;
 
 use super::tracking::inbox::Invalidations;
@@ -77,7 +77,7 @@ layout!(enum Receipt, "receipt" { 1 => Delivered, 2 => NoSuchClient, 3 => OtherU
 impl ClientQuestion {
     /// Returns a peer's answer, or why there is none.
     pub(super) async fn ask<T: Decode>(&self, node: &Node, peer: NodeId) -> Result<T, String> {
-        let asked = node.inspect_peer(peer, InspectionTopic::RedisClients, (VERSION, self).to_bytes());
+        let asked = node.status().inspect_peer(peer, InspectionTopic::RedisClients, (VERSION, self).to_bytes());
         let answer = timeout(ANSWER_TIMEOUT, asked).await.map_err(|_elapsed| "it does not respond")??;
         T::from_bytes(answer).map_err(|error| error.to_string())
     }

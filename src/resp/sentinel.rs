@@ -64,7 +64,7 @@ pub(super) struct SentinelView {
 impl Sentinel {
     /// Advertises this node's `host:port` to its peers, and announces changes for as long as the result lives.
     pub(super) fn start(node: &Node, name: &str, address: &str, clients: &Arc<RedisClientRegistry>) -> Arc<Self> {
-        node.advertise_redis_address(address.to_owned());
+        node.status().advertise_redis_address(address.to_owned());
         let (was_asked, confirmed_at) = Default::default();
         let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), was_asked, confirmed_at });
         drop(spawn(watch_majority(Arc::downgrade(&sentinel), Arc::clone(clients))));
@@ -78,7 +78,7 @@ impl Sentinel {
         let deadline = Instant::now() + TIMEOUTS_WAITED_MAX * self.node.tuning().election_max;
         loop {
             let view = self.view().unwrap_or_default();
-            let is_hopeless = self.node.is_cut_off() || self.node.cluster_id().is_none();
+            let is_hopeless = self.node.status().is_cut_off() || self.node.cluster_id().is_none();
             if view.master.is_some() || is_hopeless || deadline <= Instant::now() {
                 return view;
             }
@@ -93,7 +93,7 @@ impl Sentinel {
     /// `None`: its map may be out of date.
     fn view(&self) -> Option<SentinelView> {
         self.confirmed_at.lock().filter(|at| at.elapsed() < self.unconfirmed_max())?;
-        let (route, nodes) = (self.node.first_shard_route()?, self.node.redis_nodes());
+        let (route, nodes) = (self.node.status().first_shard_route()?, self.node.status().redis_nodes());
         let instances = nodes.iter().filter_map(|it| {
             let (host, port) = split_host_port(it.address.as_ref()?)?;
             Some(SentinelInstance {
@@ -105,7 +105,7 @@ impl Sentinel {
             })
         });
         let instances: Vec<_> = instances.collect();
-        let (recorded, mut serving) = (self.node.sentinel_master(), instances.iter().filter(|it| it.is_up));
+        let (recorded, mut serving) = (self.node.status().sentinel_master(), instances.iter().filter(|it| it.is_up));
         let master = match (recorded, route.leader) {
             (Some(master), _) => serving.find(|it| it.node == master.node),
             (None, Some(leader)) if instances.iter().any(|it| it.node == leader) => {
@@ -120,8 +120,8 @@ impl Sentinel {
 
     /// Publishes an event at this node, if it has Sentinel clients: an application that subscribes to `*` expects none.
     fn publish(&self, channel: &[u8], event: &str) {
-        if self.was_asked.load(Relaxed) || self.node.has_local_subscriber(SWITCH_MASTER_CHANNEL) {
-            self.node.publish_locally(channel, event.as_bytes());
+        if self.was_asked.load(Relaxed) || self.node.events().has_local_subscriber(SWITCH_MASTER_CHANNEL) {
+            self.node.events().publish_locally(channel, event.as_bytes());
         }
     }
 
@@ -140,9 +140,9 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
     while let Some(sentinel) = sentinel.upgrade() {
         let (node, started) = (&sentinel.node, Instant::now());
         let timeout = node.tuning().election_max;
-        if node.confirm_cluster_map(started + timeout).await.is_ok() {
+        if node.settings().confirm_latest(started + timeout).await.is_ok() {
             (*sentinel.confirmed_at.lock(), failed_for, closed_at) = (Some(started), Duration::ZERO, None);
-            node.set_cut_off(false);
+            node.status().set_cut_off(false);
             sleep_until(started + timeout).await;
             continue;
         }
@@ -152,7 +152,7 @@ async fn watch_majority(sentinel: Weak<Sentinel>, clients: Arc<RedisClientRegist
             failed_for += started.elapsed().min(timeout);
         }
         if sentinel.unconfirmed_max() <= failed_for && closed_at.is_none_or(|at| CLOSE_INTERVAL <= at.elapsed()) {
-            node.set_cut_off(true);
+            node.status().set_cut_off(true);
             if closed_at.replace(Instant::now()).is_none() {
                 tracing::warn!("this node reaches no majority, so it closes the Redis connections that need one");
                 clients.close_users_of_majority();

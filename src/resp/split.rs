@@ -50,9 +50,10 @@ pub(super) fn split_by_slot(
     }
     // Callers of `MSET` count on all or nothing wherever that is possible.
     let is_long = limits::CALL_ARGS_MAX < args.len()
-        && port.node.request_limits().command_args_max < args.len()
+        && port.node.commands().request_limits().command_args_max < args.len()
         && operation.name != "MSET";
-    let is_whole = || port.node.has_one_shard() || port.node.allows_cross_slot() && !port.splits_multi_key;
+    let is_whole =
+        || port.node.commands().has_one_shard() || port.node.commands().allows_cross_slot() && !port.splits_multi_key;
     if !is_long && (!is_apart || is_whole()) {
         return Ok(None);
     }
@@ -60,9 +61,9 @@ pub(super) fn split_by_slot(
     keys.sort_unstable();
     let call = |keys: &[(Slot, usize)]| {
         let args = keys.iter().flat_map(|(_, at)| &args[at * step..][..step]);
-        port.node.validate_call(db, number, args.cloned().collect())
+        port.node.commands().validate_call(db, number, args.cloned().collect())
     };
-    let (mut parts, request_limits) = (Vec::new(), port.node.request_limits());
+    let (mut parts, request_limits) = (Vec::new(), port.node.commands().request_limits());
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {
         let calls = keys.chunks(request_limits.command_args_max / step).map(call);
         match calls.collect::<Result<_, _>>().and_then(|it| check_calls_fit(it, request_limits.request_bytes_max)) {

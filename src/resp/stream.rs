@@ -3,7 +3,7 @@
 use steadfast_codec::limits;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::large_replies::ReplyStream;
+use steadfast_raft::service::keys::large_replies::ReplyStream;
 use steadfast_state::commands::paged::{ReplyPart, ReplyShape};
 use steadfast_state::failure::Failure;
 use tokio::io::AsyncWrite;
@@ -25,8 +25,8 @@ pub(crate) async fn open_large_read(
     // It may have to wait until other clients have read theirs.
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     match read {
-        LargeRead::Call(call) => Ok(node.stream_reply(call, consistency, deadline).await?.body),
-        LargeRead::Values(mget, items) => node.stream_values(mget, items, consistency, deadline).await,
+        LargeRead::Call(call) => Ok(node.keys().stream_reply(call, consistency, deadline).await?.body),
+        LargeRead::Values(mget, items) => node.keys().stream_values(mget, items, consistency, deadline).await,
     }
 }
 

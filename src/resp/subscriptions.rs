@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::{MessageWithMatchedPattern, PubSubMessage, Subscriber, SubscriptionKind};
+use steadfast_raft::service::events::pubsub::{MessageWithMatchedPattern, PubSubMessage, Subscriber, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
@@ -88,7 +88,7 @@ impl RedisSubscriptions {
         if subscribes {
             let subscriber = self.subscriber.get_or_insert_with(|| {
                 let client = Arc::clone(&self.client);
-                self.port.node.new_subscriber(move || client.abort())
+                self.port.node.events().new_subscriber(move || client.abort())
             });
             if let Err(why) = subscriber.check_limits(interest, names.iter().map(|name| &name[..])) {
                 wire.replies.put(&RedisReply::Failed(why.to_string().into()), protocol);

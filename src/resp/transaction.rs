@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::call::CROSSSLOT;
+use steadfast_raft::service::commands::CROSSSLOT;
 use steadfast_raft::service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
@@ -113,7 +113,7 @@ impl MultiState {
     pub(super) fn crosses_shards(&self, port: &RedisPortState) -> bool {
         let calls = self.queue.iter().flat_map(|queue| &queue.calls);
         let keys = self.watched.iter().map(|it| it.key.as_bytes()).chain(calls.clone().flat_map(RedisCall::keys));
-        port.node.spans_shards(keys, calls.clone())
+        port.node.commands().spans_shards(keys, calls.clone())
             || calls.filter(|call| call.as_script().is_some()).any(|call| port.crosses_shards(call))
     }
 
@@ -164,7 +164,7 @@ impl MultiState {
     /// Returns the bytes that the watched keys leave of a request.
     fn calls_bytes_max(&self, node: &Node) -> usize {
         let watched_bytes = self.watched_bytes + WATCHED_ENTRY_BYTES * self.watched.len();
-        node.request_limits().request_bytes_max.saturating_sub(watched_bytes)
+        node.commands().request_limits().request_bytes_max.saturating_sub(watched_bytes)
     }
 
     fn memory_bytes(&self) -> usize {
@@ -197,7 +197,7 @@ impl MultiState {
 
     async fn add_watched(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
         for key in keys {
-            port.node.check_key_size(key)?;
+            port.node.commands().check_key_size(key)?;
             let key = Key::new(db, Bytes::copy_from_slice(key))?;
             // The first sight of a key counts.
             if self.watched.iter().any(|watched| watched.key == key) {
@@ -214,7 +214,7 @@ impl MultiState {
                 ));
             }
             let deadline = port.deadline();
-            let watched = port.node.read_unchanged_condition(key, deadline).await;
+            let watched = port.node.keys().read_unchanged_condition(key, deadline).await;
             self.watched.push(watched.map_err(|error| port.request_error_to_redis_error(&error, Some(slot), false))?);
             self.watched_bytes += key_bytes;
         }
@@ -237,12 +237,12 @@ impl MultiState {
         let place = queue.calls.len() + queue.deferred.len();
         let own_bytes = || args.iter().map(Bytes::len).sum();
         queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisCall::encoded_bytes);
-        let commands_max = node.request_limits().transaction_commands_max;
+        let commands_max = node.commands().request_limits().transaction_commands_max;
         if commands_max <= place {
             return Err(too_long_error(node, "transaction_commands_max", commands_max));
         }
         if calls_bytes_max < queue.entry_bytes {
-            return Err(too_long_error(node, "request_bytes_max", node.request_limits().request_bytes_max));
+            return Err(too_long_error(node, "request_bytes_max", node.commands().request_limits().request_bytes_max));
         }
         queue.memory_bytes += args_memory_bytes(call.as_ref().map_or(args, |call| &call.args));
         if call.is_some() && is_fcall(&args[0]) {
@@ -298,15 +298,15 @@ impl MultiState {
         let keys = watched.iter().map(|watched| watched.key.as_bytes());
         let slots = keys.chain(calls.iter().flat_map(RedisCall::keys)).map(Slot::for_key_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
-        if 1 < slots.len() && !port.node.allows_cross_slot() {
+        if 1 < slots.len() && !port.node.commands().allows_cross_slot() {
             let refusal = CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI");
-            let hint = port.cluster.map_or(port.node.cross_slot_hint(), |_| ", or to the port of --redis");
+            let hint = port.cluster.map_or(port.node.commands().cross_slot_hint(), |_| ", or to the port of --redis");
             return Err(refusal.with_suffix(hint));
         }
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
-        match modified.as_ref().unwrap_or(node).exec_transaction(watched, calls, deadline).await {
+        match modified.as_ref().unwrap_or(node).keys().exec_transaction(watched, calls, deadline).await {
             Ok(WriteResult::Undone(why)) => Err(why.to_execabort_error()),
             Ok(result) => Ok(result.into_call_replies().map(|mut outputs| {
                 nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
@@ -318,7 +318,7 @@ impl MultiState {
 }
 
 fn too_long_error(node: &Node, setting: &str, limit: usize) -> Failure {
-    format!("the transaction is too long: {setting} is {limit}{}", node.request_limits_hint()).into()
+    format!("the transaction is too long: {setting} is {limit}{}", node.commands().request_limits_hint()).into()
 }
 
 /// Replaces the code of queued `FCALL`s by the current one.
@@ -330,10 +330,11 @@ fn reparse_queued_fcalls(
 ) -> Result<(), Failure> {
     let mut bytes: usize = calls.iter().map(RedisCall::encoded_bytes).sum();
     for (index, head) in functions {
-        let call = node.parse_call(calls[index].db, &head[0], [&head[1..], &calls[index].args[1..]].concat())?;
+        let call =
+            node.commands().parse_call(calls[index].db, &head[0], [&head[1..], &calls[index].args[1..]].concat())?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();
         if calls_bytes_max < bytes {
-            return Err(too_long_error(node, "request_bytes_max", node.request_limits().request_bytes_max));
+            return Err(too_long_error(node, "request_bytes_max", node.commands().request_limits().request_bytes_max));
         }
         calls[index] = call;
     }

@@ -79,4 +79,9 @@ impl Node {
             (caller.on_denied)(denied);
         }
     }
+
+    /// Returns the identity of the user whose sessions the caller may use. `None`: anyone's.
+    pub(super) fn restricted_user(&self) -> Result<Option<String>, RequestError> {
+        Ok(self.authorize(|_| Ok(()))?.map(|()| self.caller_identity()).transpose()?)
+    }
 }

@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
 
 use super::NodeInner;
-use super::cursors::handle_cursor_lookup;
-use super::inspect::InspectionTopic;
+use super::keys::cursors::handle_cursor_lookup;
+use super::status::inspect::InspectionTopic;
 use crate::cluster::membership::upgrade::check_release;
 use crate::replica::{Shard, network};
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};

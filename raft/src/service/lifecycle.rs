@@ -12,11 +12,11 @@ use steadfast_codec::types::ShardId;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::large_replies::LargeReplyTurns;
-use super::pubsub::PubSubBroker;
-use super::scripts::ScriptCache;
-use super::views::CollectionViewStore;
-use super::watch::ChangeFeed;
+use super::commands::scripts::ScriptCache;
+use super::events::pubsub::PubSubBroker;
+use super::events::watch::ChangeFeed;
+use super::keys::large_replies::LargeReplyTurns;
+use super::keys::views::CollectionViewStore;
 use super::{Node, NodeInner, dispatch, settings};
 use crate::cluster::bootstrap::ClusterBootstrapper;
 use crate::cluster::membership::{LocalMembershipReconciler, peers};
@@ -249,11 +249,11 @@ impl NodeInner {
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
         self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));
         self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));
-        self.spawn(|inner| Node::new(inner).run_expiry_checks());
-        self.spawn(|inner| Node::new(inner).run_session_closing());
-        self.spawn(|inner| Node::new(inner).run_key_pruning());
-        self.spawn(super::sentinel::run_master_choice);
-        self.spawn(super::flush::run_scheduled_flushes);
+        self.spawn(async |inner| Node::new(inner).sessions().run_expiry_checks().await);
+        self.spawn(async |inner| Node::new(inner).sessions().run_session_closing().await);
+        self.spawn(async |inner| Node::new(inner).sessions().run_key_pruning().await);
+        self.spawn(super::status::sentinel::run_master_choice);
+        self.spawn(super::keys::flush::run_scheduled_flushes);
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {

@@ -1,57 +1,51 @@
-//! The front that protocols call: [`Node`].
+//! The front that protocols call. A [`Node`] says on whose behalf and how requests run, and lends a handle for each kind
+//! of request. A handle is two references, and each has a folder:
 //!
-//! [`lifecycle`] builds, starts and stops the parts behind it, and [`dispatch`] hands them frames from peers. The other
-//! modules are what clients can ask.
+//! ```text
+//!   keys()      reads, writes, transactions, listings and blocking calls
+//!   commands()  parsing, limits, placement on shards and the script cache
+//!   sessions()  sessions and locks
+//!   events()    channels and watches
+//!   settings()  users, libraries, namespaces and the eviction policy
+//!   admin()     bootstrap, membership, snapshots, backup and restore
+//!   status()    reports, metrics and the probe
+//! ```
+//!
+//! [`lifecycle`] builds, starts and stops the parts behind them, and [`dispatch`] hands those the frames from peers.
 
 pub mod access;
-mod admin;
-pub mod backup;
-pub mod blocking;
-pub mod call;
-pub mod cross_shard;
-pub mod cursors;
-pub mod diagnostics;
+pub mod admin;
+pub mod commands;
 pub(crate) mod dispatch;
-mod flush;
-pub mod inspect;
-pub(crate) mod kv;
-pub mod large_replies;
+pub mod events;
+pub mod keys;
 pub(crate) mod lifecycle;
 pub mod modifiers;
-pub mod probe;
-pub mod pubsub;
-pub mod restore;
-pub(crate) mod scan;
-mod script_reads;
-pub(crate) mod scripts;
-mod sentinel;
-pub mod sequences;
+mod release;
 pub mod sessions;
-pub(crate) mod settings;
-mod status;
-mod upload;
-pub mod views;
-pub mod walk;
-pub mod watch;
+pub mod settings;
+pub mod status;
+pub(crate) mod waiter;
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use steadfast_codec::types::ClusterId;
+use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ShardId};
 use tokio::sync::Semaphore;
 
-use self::cross_shard::CrossingScripts;
-use self::inspect::InspectionHandler;
-use self::large_replies::LargeReplyTurns;
+use self::commands::placement::CrossingScripts;
+use self::commands::scripts::ScriptCache;
+use self::events::pubsub::PubSubBroker;
+use self::events::watch::ChangeFeed;
+use self::keys::large_replies::LargeReplyTurns;
+use self::keys::script_reads::ScriptReadsListener;
+use self::keys::views::CollectionViewStore;
 use self::lifecycle::WalWriterHandle;
 use self::modifiers::WriteModifiers;
-use self::probe::Probe;
-use self::pubsub::PubSubBroker;
-use self::scripts::ScriptCache;
-use self::views::CollectionViewStore;
-use self::watch::ChangeFeed;
+use self::status::inspect::InspectionHandler;
+use self::status::probe::Probe;
 use crate::cluster::bootstrap::ClusterBootstrapper;
 use crate::cluster::membership::LocalMembershipReconciler;
 use crate::cluster::status::StatusMonitor;
@@ -60,6 +54,7 @@ use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
+use crate::replica::Shard;
 use crate::routing::RequestRouter;
 use crate::sys::runtime::RuntimeHandlePool;
 use crate::transport::token::ClusterToken;
@@ -72,7 +67,7 @@ pub struct Node {
     /// The user that it acts for. `None`: an administrator, or the node itself.
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
-    pub(crate) script_reads: Option<script_reads::ScriptReadsListener>,
+    pub(crate) script_reads: Option<ScriptReadsListener>,
 }
 
 pub(crate) struct NodeInner {
@@ -145,6 +140,21 @@ impl Node {
     /// Returns the wall clock in Unix milliseconds, for deadlines exchanged with clients.
     pub fn wall_ms(&self) -> u64 {
         self.inner.ctx.io.clock.wall_ms()
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.inner.ctx.node_id()
+    }
+
+    /// Returns how often a node has started on this data directory.
+    pub fn boot(&self) -> BootNumber {
+        self.inner.ctx.directory.current_boot()
+    }
+
+    pub(crate) fn local_data_shards(&self) -> Vec<Shard> {
+        let mut shards = self.inner.replicas.all();
+        shards.retain(|shard| shard.group().shard != ShardId::META);
+        shards
     }
 }
 

@@ -24,7 +24,7 @@ pub struct WriteModifiers {
     /// The keys that it writes are deleted when this session ends.
     pub session: Option<SessionId>,
     pub idempotency_key: Option<IdempotencyKey>,
-    /// The write, or change of settings, is that of this attempt of a [restore](super::restore).
+    /// The write, or change of settings, is that of this attempt of a [restore](super::admin::restore).
     pub restore_attempt: Option<u64>,
 }
 
@@ -126,6 +126,15 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Returns the handle for the writes of an attempt. Without one, the fence takes them for a client's.
+    #[must_use]
+    pub fn for_restore(&self, restore_attempt: Option<u64>) -> Self {
+        restore_attempt.map_or_else(
+            || self.clone(),
+            |_| self.with_modifiers(WriteModifiers { restore_attempt, ..WriteModifiers::default() }),
+        )
     }
 }
 

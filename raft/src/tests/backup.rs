@@ -14,7 +14,7 @@ use crate::cluster::membership::changes::{MembershipChangeError, MembershipChang
 
 /// Returns the numbers that the keys hold in a backup. `None`: it has failed.
 async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
-    let (mut stream, mut decoder) = (host.node.begin_backup(deadline()).await.ok()?, BackupDecoder::default());
+    let (mut stream, mut decoder) = (host.node.admin().begin_backup(deadline()).await.ok()?, BackupDecoder::default());
     let mut loaders = Vec::<SnapshotStateLoader>::new();
     while let Some(chunk) = stream.next_chunk().await.ok()? {
         decoder.feed(&chunk);
@@ -90,14 +90,16 @@ fn replica_count_goes_to_five_and_back_without_a_failed_write() {
             }
         };
         let begin = async |count| {
-            node.begin_membership_change(&MembershipChangeRequest::SetReplicas { count }, "", None, deadline()).await
+            node.admin()
+                .begin_membership_change(&MembershipChangeRequest::SetReplicas { count }, "", None, deadline())
+                .await
         };
         let changes = async {
             sleep(Duration::from_secs(2)).await;
             assert!(matches!(begin(7).await, Err(MembershipChangeError::Unsafe(_))));
             for count in [5, 3] {
                 let id = begin(count).await.expect("there are enough nodes").operation;
-                while node.operation_progress(id).is_some_and(|it| it.record.ended.is_none()) {
+                while node.admin().operation_progress(id).is_some_and(|it| it.record.ended.is_none()) {
                     sleep(Duration::from_millis(100)).await;
                 }
                 let table = node.inner.ctx.routing_table();
@@ -125,14 +127,15 @@ fn new_replicas_of_a_short_log_vote_after_their_snapshot_and_are_ready_when_the_
             // The second one purges the log.
             for _ in 0..2 {
                 sleep(Duration::from_millis(500)).await;
-                hosts[from].node.take_snapshot(SHARD, deadline()).await.expect("there is room");
+                hosts[from].node.admin().take_snapshot(SHARD, deadline()).await.expect("there is room");
             }
             new.iter().for_each(|to| fabric.set_link_bandwidth(&format!("m{from}"), &format!("m{to}"), Some(100_000)));
         }
         let five = MembershipChangeRequest::SetReplicas { count: 5 };
-        let id = node.begin_membership_change(&five, "", None, deadline()).await.expect("there are five").operation;
+        let id =
+            node.admin().begin_membership_change(&five, "", None, deadline()).await.expect("there are five").operation;
         let end = deadline();
-        while node.operation_progress(id).is_none_or(|it| it.record.ended.is_none()) {
+        while node.admin().operation_progress(id).is_none_or(|it| it.record.ended.is_none()) {
             assert!(Instant::now() < end, "the operation ends");
             let voters = replica_of(&hosts[leader]).expect("it stays").voter_sets().concat();
             for host in hosts.iter().filter(|host| voters.contains(&host.node.inner.ctx.node_id())) {
@@ -140,8 +143,8 @@ fn new_replicas_of_a_short_log_vote_after_their_snapshot_and_are_ready_when_the_
             }
             sleep(Duration::from_millis(10)).await;
         }
-        assert_eq!(Vec::from_iter(hosts.iter().filter_map(|host| host.node.why_not_ready())), [""; 0]);
-        let metrics: String = hosts.iter().map(|host| host.node.render_metrics()).collect();
+        assert_eq!(Vec::from_iter(hosts.iter().filter_map(|host| host.node.status().why_not_ready())), [""; 0]);
+        let metrics: String = hosts.iter().map(|host| host.node.status().render_metrics()).collect();
         for name in ["steadfast_peer_snapshots_sent_total", "steadfast_shard_snapshots_installed_total"] {
             assert_eq!(metrics.lines().filter(|it| it.starts_with(name) && it.ends_with(" 1")).count(), 2, "{name}");
         }

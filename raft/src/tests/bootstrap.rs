@@ -11,7 +11,7 @@ fn release_request_body(cluster: u128) -> Bytes {
 
 impl SimHost {
     fn is_claimed(&self) -> bool {
-        self.node.status().member.is_some()
+        self.node.status().cluster().member.is_some()
     }
 }
 
@@ -20,7 +20,7 @@ fn single_node_cluster_is_its_own_majority() {
     with_hosts(1, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
-        assert_eq!(hosts[0].node.why_not_ready(), None, "also when nobody has written for long");
+        assert_eq!(hosts[0].node.status().why_not_ready(), None, "also when nobody has written for long");
         hosts[0].put(1).await.expect("it needs nobody else");
         let table = hosts[0].node.inner.ctx.routing_table();
         assert_eq!(table.cluster_map().release(), build_release(), "every node runs it");
@@ -183,7 +183,7 @@ fn repeating_a_finished_bootstrap_needs_no_other_node() {
             assert!(matches!(error, BootstrapError::Conflict(_)), "{error}");
         }
         let other = BootstrapRequest { shards: 5, ..bootstrap_request(&[0, 1, 2]) };
-        let error = hosts[0].node.init_cluster(other, Instant::now() + PATIENCE).await;
+        let error = hosts[0].node.admin().init_cluster(other, Instant::now() + PATIENCE).await;
         assert!(matches!(error, Err(BootstrapError::Conflict(_))), "{error:?}");
     });
 }
@@ -321,7 +321,7 @@ fn bootstrap_with_a_wrong_address_claims_no_node() {
         assert!(matches!(error, BootstrapError::NotBegun(_)), "{error}");
         assert!(error.to_string().contains("nothing was changed"), "{error}");
         for host in [0, 1] {
-            assert_eq!(hosts[host].node.status().member, None);
+            assert_eq!(hosts[host].node.status().cluster().member, None);
         }
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
@@ -332,11 +332,11 @@ fn bootstrap_with_a_short_deadline_reports_that_nothing_changed() {
     with_hosts(3, |hosts, fabric| async move {
         fabric.partition("m0", "m2");
         let deadline = Instant::now() + Duration::from_millis(100);
-        let error = hosts[0].node.init_cluster(bootstrap_request(&[0, 1, 2]), deadline).await;
+        let error = hosts[0].node.admin().init_cluster(bootstrap_request(&[0, 1, 2]), deadline).await;
         let error = error.expect_err("host 2 cannot be reached");
         assert!(matches!(error, BootstrapError::NotBegun(_)), "{error}");
         assert!(Instant::now() <= deadline + Duration::from_millis(1), "it is late");
-        assert_eq!(hosts[1].node.status().member, None);
+        assert_eq!(hosts[1].node.status().cluster().member, None);
     });
 }
 
@@ -360,7 +360,7 @@ fn interrupt_bootstrap(after: Duration, victim: usize, asked: usize) {
         }
         for host in &hosts {
             host.wait_for_all_replicas(6).await;
-            let (cluster, _) = host.node.status().member.expect("it belongs to one");
+            let (cluster, _) = host.node.status().cluster().member.expect("it belongs to one");
             assert_eq!(cluster, response.cluster, "one cluster");
             assert_eq!(host.wal_groups(), all_group_ids(6), "no stray group");
             assert_eq!(host.failure_reason().await, None);
@@ -384,7 +384,7 @@ fn bootstrap_with_other_shard_or_replica_counts_is_a_conflict() {
     with_hosts(4, |hosts, _fabric| async move {
         let ask = async |shards, replicas| {
             let request = BootstrapRequest { shards, replicas, ..bootstrap_request(&[0, 1, 2]) };
-            hosts[0].node.init_cluster(request, Instant::now() + PATIENCE).await
+            hosts[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await
         };
         let bad = [(0, 3), (limits::SHARDS_MAX + 1, 3), (6, 0), (6, 1), (6, 2), (6, 4), (6, 5)];
         for (shards, replicas) in bad {
@@ -393,7 +393,7 @@ fn bootstrap_with_other_shard_or_replica_counts_is_a_conflict() {
             assert!(error.to_string().contains("nothing was changed"), "{error}");
         }
         for host in &hosts {
-            assert_eq!(host.node.status().member, None);
+            assert_eq!(host.node.status().cluster().member, None);
         }
         assert!(ask(2, 3).await.expect("all are free").created);
         let error = ask(3, 3).await.expect_err("it has two shards");
@@ -412,7 +412,7 @@ fn node_advertising_anothers_address_cannot_bootstrap() {
         let error = other.bootstrap(&[0, 1, 2]).await.expect_err("host 1 is there");
         assert!(error.to_string().contains("another node responds there"), "{error}");
         assert!(error.to_string().contains("nothing was changed"), "{error}");
-        assert_eq!(other.node.status().member, None);
+        assert_eq!(other.node.status().cluster().member, None);
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
 }
@@ -427,7 +427,7 @@ fn bootstrap_listing_an_address_of_another_node_is_refused() {
         let other = start_host_on_disk(&fabric, 3, disk, &alias).await.expect("it starts");
         let error = hosts[0].bootstrap(&[0, 1, 3]).await.expect_err("it is not known as that");
         assert!(error.to_string().contains("advertised as elsewhere:7401"), "{error}");
-        assert_eq!(other.node.status().member, None);
+        assert_eq!(other.node.status().cluster().member, None);
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
 }
@@ -450,8 +450,8 @@ fn node_with_a_new_address_is_found_by_its_peers() {
             }
         });
         assert_eq!(told.await.expect("the map follows"), "http://m5:7301");
-        assert_eq!(moved.node.status().nodes[2].peer, host_address(5));
-        assert_eq!(hosts[1].node.status().nodes[2].peer, host_address(5));
+        assert_eq!(moved.node.status().cluster().nodes[2].peer, host_address(5));
+        assert_eq!(hosts[1].node.status().cluster().nodes[2].peer, host_address(5));
         moved.put(1).await.expect("it serves");
     });
 }
@@ -505,7 +505,7 @@ fn cluster_recovers_when_its_nodes_change_address_at_once() {
                     while (0..3).any(|index| listed(index) != place(index).0) {
                         sleep(Duration::from_millis(10)).await;
                     }
-                    assert!(host.node.why_not_ready().is_none(), "host {index}");
+                    assert!(host.node.status().why_not_ready().is_none(), "host {index}");
                 }
             });
             known.await.expect("the map follows");

@@ -1,18 +1,18 @@
 //! Messages between nodes.
 
 use super::*;
-use crate::service::pubsub::notifications::NotifyFlags;
-use crate::service::pubsub::{Subscriber, SubscriptionKind};
+use crate::service::events::pubsub::notifications::NotifyFlags;
+use crate::service::events::pubsub::{Subscriber, SubscriptionKind};
 
 fn subscribe_to_news(host: &SimHost) -> Subscriber {
-    let mut subscriber = host.node.new_subscriber(|| panic!("he takes what comes"));
+    let mut subscriber = host.node.events().new_subscriber(|| panic!("he takes what comes"));
     subscriber.subscribe(SubscriptionKind::Channel, b"news");
     subscriber
 }
 
 async fn publish(host: &SimHost, number: usize) {
     let payload = number.to_string();
-    let published = host.node.publish(SubscriptionKind::Channel, b"news", payload.as_bytes()).await;
+    let published = host.node.events().publish(SubscriptionKind::Channel, b"news", payload.as_bytes()).await;
     published.expect("a short name");
 }
 
@@ -42,13 +42,13 @@ fn pubsub_messages_reach_subscribers_at_every_node_in_order() {
             assert!(receive_until(listener, 4_999).await.into_iter().eq(0..5_000));
         }
         let names = [Bytes::from("news"), Bytes::from("other")];
-        assert_eq!(hosts[1].node.cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
+        assert_eq!(hosts[1].node.events().cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
         let here = hosts[1].node.with_forwarding(ForwardingMode::Redirect);
-        assert_eq!(here.cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
+        assert_eq!(here.events().cluster_subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
         listeners.remove(1);
-        let listened = hosts[1].node.cluster_active_channels(SubscriptionKind::Channel, b"n*").await;
+        let listened = hosts[1].node.events().cluster_active_channels(SubscriptionKind::Channel, b"n*").await;
         assert_eq!(Vec::from_iter(listened), ["news"]);
-        assert!(here.cluster_active_channels(SubscriptionKind::Channel, b"n*").await.is_empty());
+        assert!(here.events().cluster_active_channels(SubscriptionKind::Channel, b"n*").await.is_empty());
     });
 }
 
@@ -88,7 +88,7 @@ fn publishers_wait_only_briefly_for_a_stuck_node() {
         let started = Instant::now();
         let payload = vec![7; 1 << 20];
         for _ in 0..3 * limits::RELAYED_BYTES_MAX / payload.len() {
-            let published = hosts[0].node.publish(SubscriptionKind::Channel, b"news", &payload).await;
+            let published = hosts[0].node.events().publish(SubscriptionKind::Channel, b"news", &payload).await;
             assert_eq!(published, Ok(0));
             while listener.take_messages(1).is_empty() {
                 listener.messages_ready().await;
@@ -108,22 +108,22 @@ fn notifications_reach_every_node_once_and_outlive_a_restart() {
         let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
         listeners.iter_mut().for_each(|it| it.subscribe(SubscriptionKind::Channel, b"__keyevent@0__:set"));
         let flags = NotifyFlags::parse(b"E$").unwrap();
-        hosts[0].node.set_notify_flags(flags).await;
+        hosts[0].node.events().set_notify_flags(flags).await;
         for (number, host) in hosts.iter().enumerate() {
-            host.node.write(put_command(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
+            host.node.keys().write(put_command(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
         }
         for listener in &mut listeners {
             assert_eq!(receive_until(listener, 3).await, [0, 1, 2, 3]);
         }
         let restarted = hosts.remove(0).crash_and_restart(&fabric, 0).await;
         let learned = async {
-            while restarted.node.notify_flags() != flags {
+            while restarted.node.events().notify_flags() != flags {
                 sleep(Duration::from_millis(10)).await;
             }
         };
         timeout(PATIENCE, learned).await.expect("its peers send the setting");
-        restarted.node.set_notify_flags(NotifyFlags::default()).await;
-        assert!(hosts.iter().all(|host| host.node.notify_flags() == NotifyFlags::default()));
+        restarted.node.events().set_notify_flags(NotifyFlags::default()).await;
+        assert!(hosts.iter().all(|host| host.node.events().notify_flags() == NotifyFlags::default()));
     });
 }
 
@@ -134,7 +134,12 @@ fn a_message_that_exceeds_a_frame_reaches_other_nodes_in_order() {
         let mut listener = subscribe_to_news(&hosts[1]);
         let large = "0".repeat(limits::FRAME_BYTES_MAX) + "1";
         publish(&hosts[0], 0).await;
-        hosts[0].node.publish(SubscriptionKind::Channel, b"news", large.as_bytes()).await.expect("a short name");
+        hosts[0]
+            .node
+            .events()
+            .publish(SubscriptionKind::Channel, b"news", large.as_bytes())
+            .await
+            .expect("a short name");
         publish(&hosts[0], 2).await;
         assert_eq!(receive_until(&mut listener, 2).await, [0, 1, 2]);
     });

@@ -20,12 +20,12 @@ const COUNT_BY_SCRIPT: &str =
 
 pub(super) fn parse(host: &SimHost, words: &[&str]) -> RedisCall {
     let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
-    host.node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
+    host.node.commands().parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
 }
 
 async fn call(host: &SimHost, words: &[&str]) -> Result<RedisReply, RequestError> {
     let (mut calls, deadline) = (vec![parse(host, words)], Instant::now() + TIMEOUT);
-    Ok(host.node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body.remove(0))
+    Ok(host.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body.remove(0))
 }
 
 /// Increments keys in a transaction, and returns the sums.
@@ -33,6 +33,7 @@ async fn count(host: &SimHost, keys: &[&str]) -> Result<Vec<RedisReply>, Request
     let calls = keys.iter().map(|key| parse(host, &["INCR", key])).collect();
     Ok(host
         .node
+        .keys()
         .exec_transaction(Vec::new(), calls, Instant::now() + TIMEOUT)
         .await?
         .into_call_replies()
@@ -52,7 +53,7 @@ pub(super) async fn bootstrap(hosts: &[SimHost]) -> [&'static str; 6] {
 }
 
 pub(super) fn shard_of(hosts: &[SimHost], key: &str) -> ShardId {
-    hosts[0].node.slot_to_shard_fn()(Slot::for_key_bytes(key.as_bytes())).expect("the map is known")
+    hosts[0].node.commands().slot_to_shard_fn()(Slot::for_key_bytes(key.as_bytes())).expect("the map is known")
 }
 
 pub(super) fn leader_of(hosts: &[SimHost], shard: ShardId) -> usize {
@@ -251,7 +252,7 @@ fn changes_for_near_caches_wait_for_prepared_parts_and_need_a_quorum() {
         let [a, b, ..] = bootstrap(&hosts).await;
         fabric.set_latency(Duration::from_millis(4), Duration::from_millis(6));
         let changes = async |host: &SimHost, after: Option<&str>| {
-            host.node.changes_since(Database::ZERO, &Bytes::from(a), after, Instant::now() + TIMEOUT).await
+            host.node.events().changes_since(Database::ZERO, &Bytes::from(a), after, Instant::now() + TIMEOUT).await
         };
         let start = changes(&hosts[0], None).await.expect("it is served").position;
         let shard = shard_of(&hosts, a);
@@ -319,7 +320,7 @@ fn writers_of_one_hot_key_share_commits_and_nobody_starves() {
                     0 => call(host, &["INCR", hot]).await.map(drop),
                     1 => call(host, &["GET", hot]).await.map(drop),
                     2 => call(host, &["MGET", hot, other]).await.map(drop),
-                    3 => host.node.count_keys(Database::ZERO, end + TIMEOUT).await.map(drop),
+                    3 => host.node.keys().count_keys(Database::ZERO, end + TIMEOUT).await.map(drop),
                     _ => count(host, &[hot, other]).await.map(drop),
                 }
                 .expect("it is served");
@@ -356,7 +357,8 @@ fn a_locked_key_is_refused_while_shard_0_cannot_decide_and_served_once_it_can() 
             let (mut read, mut write) = (vec![parse(&hosts[0], &["GET", a])], vec![parse(&hosts[0], &["INCR", b])]);
             for calls in [&mut read, &mut write] {
                 let soon = Instant::now() + Duration::from_millis(300);
-                let refused = hosts[0].node.run_calls(calls, ReadConsistency::Linearizable, soon).await.map(drop);
+                let refused =
+                    hosts[0].node.keys().run_calls(calls, ReadConsistency::Linearizable, soon).await.map(drop);
                 let locked = RequestRefusal::Overloaded { bound: InflightLimitKind::Locks };
                 assert_eq!(refused, Err(RequestError::NotApplied(locked)));
             }

@@ -27,7 +27,7 @@ async fn write_for_a_while(host: &SimHost, clients: usize) -> Vec<Duration> {
         let mut times = Vec::new();
         while Instant::now() < end {
             let began = Instant::now();
-            host.node.write(put_command("key", number), began + PATIENCE).await.expect("it serves");
+            host.node.keys().write(put_command("key", number), began + PATIENCE).await.expect("it serves");
             times.push(began.elapsed());
         }
         times
@@ -90,7 +90,7 @@ fn read_at_a_spare_follower_does_not_wait_for_its_period() {
             let node = hosts[spare].node.with_forwarding(ForwardingMode::Local);
             for _ in 0..10 {
                 let (key, began) = (Key::try_from(Bytes::from("key")).unwrap(), Instant::now());
-                node.get(key, ReadConsistency::Linearizable, began + PATIENCE).await.unwrap();
+                node.keys().get(key, ReadConsistency::Linearizable, began + PATIENCE).await.unwrap();
                 assert!(began.elapsed() < WRITE_TIME_MAX, "{:?}", began.elapsed());
             }
         };

@@ -28,11 +28,11 @@ pub(super) async fn put(host: &SimHost, name: &str, value: Bytes, ttl: Option<u6
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let value = Value::try_from(value).expect("the value is short");
     let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: ttl.map(TtlMs) });
-    host.node.write(put, Instant::now() + PATIENCE).await.map(drop)
+    host.node.keys().write(put, Instant::now() + PATIENCE).await.map(drop)
 }
 
 fn state_bytes(host: &SimHost) -> u64 {
-    host.node.status().shards.iter().map(|it| it.bytes).sum()
+    host.node.status().cluster().shards.iter().map(|it| it.bytes).sum()
 }
 
 pub(super) fn memory_limited_options(part: u64) -> SimHostOptions {
@@ -41,8 +41,8 @@ pub(super) fn memory_limited_options(part: u64) -> SimHostOptions {
 
 pub(super) async fn bootstrap_with_policy(hosts: &[SimHost], policy: EvictionPolicy) {
     let asked = BootstrapRequest { shards: SHARDS, ..bootstrap_request(&[0, 1, 2]) };
-    hosts[0].node.init_cluster(asked, Instant::now() + PATIENCE).await.expect("all are free");
-    let set = hosts[1].node.set_eviction_policy(policy, Instant::now() + PATIENCE).await;
+    hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.expect("all are free");
+    let set = hosts[1].node.settings().set_eviction_policy(policy, Instant::now() + PATIENCE).await;
     assert_eq!(set.expect("all understand it"), policy != EvictionPolicy::NoEviction);
     sleep(Duration::from_secs(1)).await;
 }
@@ -53,7 +53,7 @@ pub(super) async fn assert_replicas_equal(hosts: &[SimHost]) {
     for shard in 1..=SHARDS {
         let mut hashes = Vec::new();
         for host in hosts {
-            hashes.push(host.node.state_hash(ShardId(shard)).await.expect("each has all"));
+            hashes.push(host.node.admin().state_hash(ShardId(shard)).await.expect("each has all"));
         }
         assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
     }
@@ -76,11 +76,12 @@ fn eviction_keeps_the_keys_that_pipelines_across_shards_read() {
             // Written twice, they count as used more than a key whose reads are missed.
             let sets = fresh.iter().chain(&fresh).map(|key| parse(host, &["SET", key, &value]));
             let mut calls = hot.iter().map(|key| parse(host, &["GET", key])).chain(sets).collect();
-            let ran = host.node.run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;
+            let ran =
+                host.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;
             assert!(!ran.expect("there is room").body.contains(&RedisReply::Nil), "round {round}");
             sleep(Duration::from_millis(120)).await;
         }
-        assert!(0 < host.node.removed_key_counts().evicted);
+        assert!(0 < host.node.status().removed_key_counts().evicted);
     });
 }
 
@@ -104,7 +105,7 @@ fn eviction_accepts_three_times_the_limit_and_keeps_hot_keys() {
         for host in &hosts {
             let most = host.node.memory_bytes_max().expect("it has a bound");
             assert!(state_bytes(host) <= most + most / 10, "{} of {most}", state_bytes(host));
-            assert!(0 < host.node.removed_key_counts().evicted);
+            assert!(0 < host.node.status().removed_key_counts().evicted);
         }
         let fullest = state_bytes(&hosts[2]);
         assert!(BYTES_MAX / 2 * 8 / 10 < fullest, "{fullest}: more went than had to");
@@ -118,10 +119,11 @@ fn eviction_accepts_three_times_the_limit_and_keeps_hot_keys() {
         let huge = put(&hosts[0], "huge", vec![7; 350_000].into(), None).await;
         assert!(matches!(huge, Err(RequestError::NotApplied(RequestRefusal::KeyFull { .. }))));
         // And back: nothing more goes.
-        let set = hosts[0].node.set_eviction_policy(EvictionPolicy::NoEviction, Instant::now() + PATIENCE).await;
+        let set =
+            hosts[0].node.settings().set_eviction_policy(EvictionPolicy::NoEviction, Instant::now() + PATIENCE).await;
         assert!(set.expect("all understand it"));
         sleep(Duration::from_secs(5)).await;
-        let evicted = || hosts.iter().map(|host| host.node.removed_key_counts().evicted).sum::<u64>();
+        let evicted = || hosts.iter().map(|host| host.node.status().removed_key_counts().evicted).sum::<u64>();
         let before = evicted();
         for number in 0..100 {
             match put(&hosts[0], &format!("more {number}"), value.clone(), None).await {
@@ -138,17 +140,18 @@ fn slowly_growing_list_does_not_evict_the_whole_cache() {
     with_hosts(0, |_, fabric| async move {
         let host = start_fresh_host(&fabric, 0, memory_limited_options(2)).await;
         let asked = BootstrapRequest { shards: 1, replicas: 1, ..bootstrap_request(&[0]) };
-        host.node.init_cluster(asked, Instant::now() + PATIENCE).await.expect("it is free");
-        let set = host.node.set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE).await;
+        host.node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.expect("it is free");
+        let set = host.node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE).await;
         set.expect("it understands it");
         let value = Bytes::from(vec![7; VALUE_BYTES]);
         let most = usize::try_from(BYTES_MAX / 2).expect("a small number") / VALUE_BYTES;
         let ask = async |name: &str, words: Vec<Bytes>| {
             let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
-            let mut calls =
-                vec![host.node.validate_call(Database::ZERO, operation, words).expect("the words are right")];
+            let mut calls = vec![
+                host.node.commands().validate_call(Database::ZERO, operation, words).expect("the words are right"),
+            ];
             let deadline = Instant::now() + PATIENCE;
-            host.node.run_calls(&mut calls, ReadConsistency::default(), deadline).await
+            host.node.keys().run_calls(&mut calls, ReadConsistency::default(), deadline).await
         };
         let check_bound = async |name: &str| {
             let mut pushed = 0;
@@ -191,7 +194,8 @@ fn no_write_is_refused_once_eviction_is_enabled() {
         while put(&hosts[0], &format!("key {number}"), value.clone(), None).await.is_ok() {
             number += 1;
         }
-        let set = hosts[1].node.set_eviction_policy(EvictionPolicy::AllKeysLfu, Instant::now() + PATIENCE).await;
+        let set =
+            hosts[1].node.settings().set_eviction_policy(EvictionPolicy::AllKeysLfu, Instant::now() + PATIENCE).await;
         assert!(set.expect("all understand it"));
         for number in 0..20 {
             let put = put(&hosts[number % 3], &format!("new {number}"), value.clone(), None).await;
@@ -253,7 +257,7 @@ fn check_random_run(seed: u64, policy: EvictionPolicy) {
             } else if random.random_ratio(1, 40) {
                 let (shard, to) = (random.random_range(1..=SHARDS), random.random_range(1..=3));
                 let deadline = Instant::now() + Duration::from_secs(1);
-                let asked = hosts[0].node.transfer_leader(ShardId(shard), NodeId(to), deadline);
+                let asked = hosts[0].node.admin().transfer_leader(ShardId(shard), NodeId(to), deadline);
                 // Who is behind, or has just started, takes it another time.
                 drop(asked.await);
             }

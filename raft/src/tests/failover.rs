@@ -17,8 +17,10 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 
 async fn call(host: &SimHost, words: &[&'static str]) -> Result<RedisReply, RequestError> {
     let args = words[1..].iter().map(|word| Bytes::from(*word)).collect();
-    let mut calls = vec![host.node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")];
-    let response = host.node.run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
+    let mut calls =
+        vec![host.node.commands().parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")];
+    let response =
+        host.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + TIMEOUT).await;
     Ok(response?.body.remove(0))
 }
 
@@ -161,11 +163,12 @@ fn follower_that_lacks_few_entries_but_many_bytes_is_not_asked_to_lead() {
         let value = Value::try_from(Bytes::from(vec![7; 1 << 20])).unwrap();
         let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
         for _ in 0..12 {
-            node.write(put.clone(), Instant::now() + PATIENCE).await.expect("two are a majority");
+            node.keys().write(put.clone(), Instant::now() + PATIENCE).await.expect("two are a majority");
         }
-        let refused = node.transfer_leader(SHARD, target, Instant::now() + PATIENCE).await.unwrap_err().to_string();
+        let refused =
+            node.admin().transfer_leader(SHARD, target, Instant::now() + PATIENCE).await.unwrap_err().to_string();
         assert!(refused.contains("12 entries behind, which hold more than the limit of 8 MiB"), "{refused}");
         sleep(PATIENCE).await;
-        assert_eq!(node.transfer_leader(SHARD, target, Instant::now() + PATIENCE).await, Ok(()));
+        assert_eq!(node.admin().transfer_leader(SHARD, target, Instant::now() + PATIENCE).await, Ok(()));
     });
 }

@@ -1,17 +1,17 @@
 //! Watches at nodes with and without replicas, across restarts and partitions.
 
 use super::*;
-use crate::service::watch::tail::{ChangedKeys, SILENCE_MAX};
-use crate::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
+use crate::service::events::watch::tail::{ChangedKeys, SILENCE_MAX};
+use crate::service::events::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
 use steadfast_codec::types::Database;
 
 async fn open_watch(host: &SimHost, after: Option<&str>) -> PrefixWatch {
-    host.node.watch(Database::ZERO, "w/".into(), after, Instant::now() + PATIENCE).await.expect("it opens")
+    host.node.events().watch(Database::ZERO, "w/".into(), after, Instant::now() + PATIENCE).await.expect("it opens")
 }
 
 /// Returns how [`drain_watch`] shows the write.
 async fn write_key(host: &SimHost, key: &str) -> String {
-    let response = host.node.write(put_command(key, 1), Instant::now() + PATIENCE).await.expect("it serves");
+    let response = host.node.keys().write(put_command(key, 1), Instant::now() + PATIENCE).await.expect("it serves");
     format!("{} {:03} {key}", response.header.shard, response.header.applied.0)
 }
 
@@ -39,7 +39,7 @@ async fn drain_watch(watch: &mut PrefixWatch) -> Vec<String> {
 fn watch_resumes_after_every_event_at_any_node() {
     with_hosts(4, |hosts, _fabric| async move {
         let two = BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2, 3]) };
-        hosts[0].node.init_cluster(two, Instant::now() + PATIENCE).await.expect("all are free");
+        hosts[0].node.admin().init_cluster(two, Instant::now() + PATIENCE).await.expect("all are free");
         for host in &hosts {
             host.wait_until_ready().await;
         }
@@ -75,7 +75,7 @@ fn watch_reports_a_gap_once_no_replica_has_the_events() {
         let written = write_key(&hosts[0], "w/a").await;
         for (at, expected) in [&written, &written, "s1 gap"].into_iter().enumerate() {
             drain_watch(&mut open_watch(&hosts[at], None).await).await;
-            hosts[at].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+            hosts[at].node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
             let restarted = hosts.remove(at).crash_and_restart(&fabric, at).await;
             restarted.wait_for_all_replicas(1).await;
             assert_eq!(drain_watch(&mut open_watch(&restarted, Some(&position)).await).await, [expected]);
@@ -108,12 +108,12 @@ fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
     for has_replica in [true, false] {
         with_hosts(4, |hosts, fabric| async move {
             let one = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2, 3]) };
-            hosts[0].node.init_cluster(one, Instant::now() + PATIENCE).await.expect("all are free");
+            hosts[0].node.admin().init_cluster(one, Instant::now() + PATIENCE).await.expect("all are free");
             for host in &hosts {
                 host.wait_until_ready().await;
             }
             let here = hosts.iter().position(|it| it.node.inner.replicas.get(SHARD).is_some() == has_replica).unwrap();
-            let (tail, reports) = (hosts[here].node.tail_changes().unwrap(), Mutex::new(Vec::new()));
+            let (tail, reports) = (hosts[here].node.events().tail_changes().unwrap(), Mutex::new(Vec::new()));
             let report = |changed: ChangedKeys| match changed {
                 ChangedKeys::Some { keys, flushed } => {
                     reports.lock().extend(keys.into_iter().chain(flushed).map(Key::into_bytes))
@@ -165,7 +165,8 @@ fn watch_refuses_a_position_from_the_future() {
         bootstrap_one_shard(&hosts).await;
         write_key(&hosts[0], "w/a").await;
         open_watch(&hosts[0], Some(&positions[0])).await;
-        let ahead = hosts[0].node.watch(Database::ZERO, "".into(), Some(&positions[4]), Instant::now() + PATIENCE);
+        let ahead =
+            hosts[0].node.events().watch(Database::ZERO, "".into(), Some(&positions[4]), Instant::now() + PATIENCE);
         assert_eq!(ahead.await.err(), Some(OpenWatchError::BadPosition));
     });
 }

@@ -15,9 +15,12 @@ async fn fill_and_schedule(hosts: &[SimHost]) -> [&'static str; 6] {
         sleep(Duration::from_millis(50)).await;
     }
     let (node, deadline) = (&hosts[0].node, Instant::now() + PATIENCE);
-    node.schedule_flush(LogTime(node.cluster_time().0 + 1_000 * DELAY.as_secs()), deadline).await.expect("it serves");
+    node.keys()
+        .schedule_flush(LogTime(node.keys().cluster_time().0 + 1_000 * DELAY.as_secs()), deadline)
+        .await
+        .expect("it serves");
     for key in keys {
-        node.write(put_command(key, 1), deadline).await.expect("it serves");
+        node.keys().write(put_command(key, 1), deadline).await.expect("it serves");
     }
     keys
 }
@@ -25,7 +28,7 @@ async fn fill_and_schedule(hosts: &[SimHost]) -> [&'static str; 6] {
 /// Checks that the first key has the value 2, and that the others are gone.
 async fn assert_only_the_later_write_is_left(host: &SimHost, keys: [&str; 6]) {
     sleep(DELAY).await;
-    assert_eq!(host.node.scheduled_flush(Instant::now() + PATIENCE).await, Ok(None));
+    assert_eq!(host.node.keys().scheduled_flush(Instant::now() + PATIENCE).await, Ok(None));
     for (index, key) in keys.into_iter().enumerate() {
         assert_eq!(get_value(host, key).await, (index == 0).then(|| "2".into()), "{key}");
     }
@@ -42,7 +45,7 @@ fn flush_that_came_due_while_all_nodes_were_down_runs_before_the_next_write() {
             let started = start_host_with_options(&fabric, host, disk, &host_address(host), later).await;
             hosts.push(started.expect("it starts"));
         }
-        while hosts[1].node.write(put_command(keys[0], 2), Instant::now() + PATIENCE).await.is_err() {
+        while hosts[1].node.keys().write(put_command(keys[0], 2), Instant::now() + PATIENCE).await.is_err() {
             sleep(Duration::from_millis(1)).await;
         }
         assert_only_the_later_write_is_left(&hosts[0], keys).await;
@@ -53,15 +56,20 @@ fn flush_that_came_due_while_all_nodes_were_down_runs_before_the_next_write() {
 fn write_waits_for_a_flush_whose_coordinator_has_just_died() {
     with_hosts(3, |mut hosts, _fabric| async move {
         let mut keys = fill_and_schedule(&hosts).await;
-        let time = hosts[0].node.scheduled_flush(Instant::now() + PATIENCE).await.expect("it serves");
+        let time = hosts[0].node.keys().scheduled_flush(Instant::now() + PATIENCE).await.expect("it serves");
         let coordinator = leader_of(&hosts, ShardId::META);
         keys.sort_by_key(|key| leader_of(&hosts, shard_of(&hosts, key)) == coordinator);
-        let left_ms = time.expect("it is scheduled").0 - hosts[0].node.cluster_time().0;
+        let left_ms = time.expect("it is scheduled").0 - hosts[0].node.keys().cluster_time().0;
         sleep(Duration::from_millis(left_ms - 50)).await;
         assert!(get_value(&hosts[0], keys[0]).await.is_some(), "it is not due yet");
         hosts.remove(coordinator).crash().await;
         sleep(Duration::from_millis(100)).await;
-        hosts[0].node.write(put_command(keys[0], 2), Instant::now() + PATIENCE).await.expect("two of three are up");
+        hosts[0]
+            .node
+            .keys()
+            .write(put_command(keys[0], 2), Instant::now() + PATIENCE)
+            .await
+            .expect("two of three are up");
         assert_only_the_later_write_is_left(&hosts[0], keys).await;
     });
 }

@@ -14,7 +14,7 @@ use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::forward;
 use crate::routing::read::ClusterMapVersionRequest;
 use crate::routing::write::ShardAdminCommandRequest;
-use crate::service::blocking::waiter::KeyWaitOrRedirect;
+use crate::service::waiter::KeyWaitOrRedirect;
 
 #[test]
 fn forwarded_writes_are_proposed_in_order() {
@@ -24,8 +24,9 @@ fn forwarded_writes_are_proposed_in_order() {
         for round in 0..10 {
             let deadline = Instant::now() + PATIENCE;
             let node = &hosts[follower].node;
-            let mut writes: Vec<_> =
-                (0..100).map(|number| Box::pin(node.write(put_command("k", 100 * round + number), deadline))).collect();
+            let mut writes: Vec<_> = (0..100)
+                .map(|number| Box::pin(node.keys().write(put_command("k", 100 * round + number), deadline)))
+                .collect();
             for write in &mut writes {
                 // The first poll sends it.
                 assert!(futures_util::poll!(write).is_pending());
@@ -90,14 +91,14 @@ fn queued_write_is_withdrawn_when_its_client_disconnects() {
         others.for_each(|host| fabric.partition(&format!("m{leader}"), &format!("m{host}")));
         let deadline = Instant::now() + PATIENCE;
         let node = &hosts[leader].node;
-        let proposed = node.write(put_command("proposed", 1), deadline);
+        let proposed = node.keys().write(put_command("proposed", 1), deadline);
         tokio::pin!(proposed);
         // By then its entry is in flight, and what follows waits for it.
         drop(timeout(Duration::from_millis(50), &mut proposed).await);
-        let mut queued = Box::pin(node.write(put_command("queued", 1), deadline));
+        let mut queued = Box::pin(node.keys().write(put_command("queued", 1), deadline));
         assert!(futures_util::poll!(&mut queued).is_pending());
         drop(queued);
-        let stays = node.write(put_command("stays", 1), deadline);
+        let stays = node.keys().write(put_command("stays", 1), deadline);
         tokio::pin!(stays);
         assert!(futures_util::poll!(&mut stays).is_pending());
         fabric.heal_all();
@@ -118,7 +119,7 @@ fn read_only_transaction_never_has_an_unknown_outcome() {
         let ask = async |step: KeyCommand| {
             let transaction = WriteRequest::transaction(Vec::new(), vec![step], Vec::new(), 0);
             let deadline = Instant::now() + Duration::from_millis(100);
-            hosts[leader].node.write(transaction, deadline).await
+            hosts[leader].node.keys().write(transaction, deadline).await
         };
         let read = ask(KeyCommand::Get(key.clone())).await.expect_err("nobody confirms it");
         assert!(matches!(read, RequestError::NotApplied(_)), "{read}");
@@ -140,14 +141,14 @@ fn non_forwarding_request_is_redirected_to_the_leader() {
         let deadline = || Instant::now() + PATIENCE;
         for route in [ForwardingMode::Redirect, ForwardingMode::Local] {
             let [here, there] = [leader, follower].map(|host| hosts[host].node.with_forwarding(route));
-            here.write(put_command("k", 1), deadline()).await.expect("it leads");
+            here.keys().write(put_command("k", 1), deadline()).await.expect("it leads");
             let http = format!("http://m{leader}:7301");
             let expected = Redirect { shard: SHARD, node: led_by, is_leader: true, http };
             let expected = RequestError::Redirect(expected);
             let before = get_value(&hosts[leader], "k").await;
-            assert_eq!(there.write(put_command("k", 2), deadline()).await, Err(expected.clone()));
+            assert_eq!(there.keys().write(put_command("k", 2), deadline()).await, Err(expected.clone()));
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
-            let read = there.get(key, ReadConsistency::Linearizable, deadline()).await;
+            let read = there.keys().get(key, ReadConsistency::Linearizable, deadline()).await;
             match route {
                 ForwardingMode::Local => {
                     let read = read.expect("a replica is enough");
@@ -158,7 +159,7 @@ fn non_forwarding_request_is_redirected_to_the_leader() {
             assert_eq!(get_value(&hosts[leader], "k").await, before, "nothing was forwarded");
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
             let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
-            let stale = there.get(key, stale, deadline()).await.expect("any replica takes it");
+            let stale = there.keys().get(key, stale, deadline()).await.expect("any replica takes it");
             assert_eq!(stale.header.node, hosts[follower].node.inner.ctx.node_id());
         }
     });
@@ -168,7 +169,7 @@ fn non_forwarding_request_is_redirected_to_the_leader() {
 fn node_without_a_replica_redirects_to_one_that_has_it() {
     with_hosts(4, |hosts, _fabric| async move {
         let asked = BootstrapRequest { shards: 4, replicas: 3, ..bootstrap_request(&[0, 1, 2, 3]) };
-        let response = hosts[0].node.init_cluster(asked, Instant::now() + PATIENCE).await;
+        let response = hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await;
         response.expect("all are free");
         for host in &hosts {
             host.wait_until_ready().await;
@@ -186,13 +187,13 @@ fn node_without_a_replica_redirects_to_one_that_has_it() {
                         assert!(hosts[at].node.inner.replicas.get(there.shard).is_none());
                         let local = hosts[at].node.with_forwarding(ForwardingMode::Local);
                         let deadline = Instant::now() + PATIENCE;
-                        let read = local.get(key, ReadConsistency::Linearizable, deadline).await;
+                        let read = local.keys().get(key, ReadConsistency::Linearizable, deadline).await;
                         let turned_away = matches!(read, Err(RequestError::Redirect(_)));
                         assert!(turned_away, "there is nothing to read from: {read:?}");
                     }
                 }
                 let node = hosts[at].node.with_forwarding(ForwardingMode::Redirect);
-                match node.write(put_command(&name, 1), Instant::now() + PATIENCE).await {
+                match node.keys().write(put_command(&name, 1), Instant::now() + PATIENCE).await {
                     Ok(_) => break,
                     Err(RequestError::Redirect(Redirect { shard, node, is_leader, .. })) => {
                         assert_eq!(is_leader, hosts[at].node.inner.replicas.get(shard).is_some());
@@ -220,7 +221,7 @@ fn non_forwarding_request_waits_for_a_leader() {
         hosts[leader].node.stop_without_handover().await;
         let node = &hosts[follower].node;
         let deadline = Instant::now() + PATIENCE;
-        match node.with_forwarding(ForwardingMode::Redirect).write(put_command("k", 1), deadline).await {
+        match node.with_forwarding(ForwardingMode::Redirect).keys().write(put_command("k", 1), deadline).await {
             Ok(_) => {}
             Err(RequestError::Redirect(Redirect { node: now, .. })) => {
                 assert_ne!(now, hosts[leader].node.inner.ctx.node_id());
@@ -232,7 +233,7 @@ fn non_forwarding_request_waits_for_a_leader() {
         sleep(Duration::from_secs(2)).await;
         let deadline = Instant::now() + Duration::from_secs(1);
         let began = Instant::now();
-        let refused = node.with_forwarding(ForwardingMode::Redirect).write(put_command("k", 1), deadline).await;
+        let refused = node.with_forwarding(ForwardingMode::Redirect).keys().write(put_command("k", 1), deadline).await;
         let refused = refused.expect_err("nobody leads");
         let no_leader = matches!(refused, RequestError::NotApplied(RequestRefusal::NoLeader { .. }));
         assert!(no_leader, "{refused}");
@@ -248,7 +249,7 @@ async fn write_bytes(host: &SimHost, number: usize, bytes: usize) -> Result<(), 
     let key = Key::try_from(Bytes::from(format!("key {}", number % 50))).expect("it is short");
     let value = Value::try_from(Bytes::from(vec![7; bytes])).expect("the value is short");
     let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
-    let written = host.node.write(put, Instant::now() + Duration::from_secs(1)).await;
+    let written = host.node.keys().write(put, Instant::now() + Duration::from_secs(1)).await;
     written.map(drop).map_err(|error| format!("write {number}: {error:?}"))
 }
 
@@ -389,7 +390,7 @@ fn key_wait_wakes_at_any_replica_only_on_changes_of_its_key() {
         };
         let places = [place(&a), place(&b), place(&b)];
         let write = async |command: WriteRequest| {
-            a.node().write(command, Instant::now() + PATIENCE).await.expect("it leads");
+            a.node().keys().write(command, Instant::now() + PATIENCE).await.expect("it leads");
         };
         write(put_command("other", 1)).await;
         for place in &places {

@@ -19,7 +19,7 @@ impl SimHost {
     async fn restart_without_snapshots(self, fabric: &SimNetwork, host: usize) -> Self {
         for number in 0..3 {
             self.put(number).await.expect("it serves");
-            self.node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+            self.node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
         }
         sleep(Duration::from_secs(1)).await;
         self.data_replica().snapshots().remove_all().await.expect("the disk works");
@@ -31,7 +31,7 @@ impl SimHost {
 fn assert_halt_ends_the_node(words: &str, halt: impl AsyncFn(Shard)) {
     with_hosts(3, |mut hosts, fabric| async move {
         let (leader, follower) = bootstrap_one_shard(&hosts).await;
-        hosts[leader].node.write(put_command("key", 1), Instant::now() + PATIENCE).await.expect("it serves");
+        hosts[leader].node.keys().write(put_command("key", 1), Instant::now() + PATIENCE).await.expect("it serves");
         for index in [follower, leader] {
             let host = hosts.remove(index);
             host.wait_until_ready().await;
@@ -121,7 +121,7 @@ fn replica_that_has_lost_its_snapshots_is_rebuilt_from_a_peer() {
 fn raft_waits_for_a_snapshot_that_a_full_disk_keeps_it_from_reading() {
     with_hosts(1, |hosts, _fabric| async move {
         let ([host], _) = (&hosts[..], bootstrap_one_shard(&hosts).await) else { panic!("there is one") };
-        host.node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+        host.node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
         *host.unreadable.lock() = Some((SHARD, io::ErrorKind::StorageFull));
         let repair = async {
             sleep(PATIENCE).await;

@@ -80,7 +80,12 @@ fn writes_slow_down_before_the_log_is_full() {
         let write_for = async |time| {
             let (end, mut slowest) = (Instant::now() + time, Duration::ZERO);
             while let Some(began) = Some(Instant::now()).filter(|now| *now < end) {
-                hosts[leader].node.write(put.clone(), began + PATIENCE).await.expect("it is slowed, not refused");
+                hosts[leader]
+                    .node
+                    .keys()
+                    .write(put.clone(), began + PATIENCE)
+                    .await
+                    .expect("it is slowed, not refused");
                 slowest = slowest.max(began.elapsed());
             }
             slowest.as_millis()
@@ -106,7 +111,7 @@ fn pauses_for_a_nearly_full_log_hold_a_queued_write_for_two_seconds_at_most() {
         let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
         let time_of_writes = async |clients| {
             let began = Instant::now();
-            let writes = (0..clients).map(|_| node.write(put.clone(), began + limits::REDIS_TIMEOUT_DEFAULT));
+            let writes = (0..clients).map(|_| node.keys().write(put.clone(), began + limits::REDIS_TIMEOUT_DEFAULT));
             futures_util::future::try_join_all(writes).await.expect("they are slowed, not refused");
             began.elapsed().as_millis()
         };
@@ -165,7 +170,12 @@ fn follower_frees_its_state_only_for_a_snapshot_that_would_not_fit_and_serves_no
             }
             for number in 10..13 {
                 hosts[leader].put(number).await.expect("two are a majority");
-                hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+                hosts[leader]
+                    .node
+                    .admin()
+                    .take_snapshot(SHARD, Instant::now() + PATIENCE)
+                    .await
+                    .expect("there is room");
             }
             sleep(2 * limits::PEER_SILENCE_MAX).await;
             RESIDENT_BYTES.set(resident_bytes);
@@ -177,7 +187,7 @@ fn follower_frees_its_state_only_for_a_snapshot_that_would_not_fit_and_serves_no
             assert_eq!(outdated.read_applied_state().state.key_count(), keys_left);
             let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
             let key = Key::try_from(Bytes::from("key 1")).unwrap();
-            let read = hosts[follower].node.get(key, stale, Instant::now() + PATIENCE).await;
+            let read = hosts[follower].node.keys().get(key, stale, Instant::now() + PATIENCE).await;
             assert!(!read.is_ok_and(|it| it.body.is_none()));
         });
     }

@@ -6,15 +6,15 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy};
 use super::*;
-use crate::service::call::DeletePrefixError;
-use crate::service::watch::WatchEventOrGap;
+use crate::service::events::watch::WatchEventOrGap;
+use crate::service::keys::all_keys::DeletePrefixError;
 
 /// The arguments are separated by spaces.
 pub(super) async fn run_command(host: &SimHost, command: &str) -> RedisReply {
     let mut words = command.split(' ').map(|word| Bytes::from(word.to_owned()));
-    let call = host.node.parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
+    let call = host.node.commands().parse_call(Database::ZERO, &words.next().unwrap(), words.collect()).unwrap();
     let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);
-    let response = host.node.run_calls(&mut calls, ReadConsistency::default(), deadline).await.unwrap();
+    let response = host.node.keys().run_calls(&mut calls, ReadConsistency::default(), deadline).await.unwrap();
     response.body[0].clone()
 }
 
@@ -26,7 +26,7 @@ fn mset_args(prefix: &str, keys: std::ops::Range<usize>, value: &str) -> String 
 async fn start_single_node(fabric: &SimNetwork, shards: u32, memory_bytes_max: Option<u64>) -> SimHost {
     let host = start_fresh_host(fabric, 0, SimHostOptions { memory_bytes_max, ..SimHostOptions::default() }).await;
     let asked = BootstrapRequest { shards, replicas: 1, ..bootstrap_request(&[0]) };
-    host.node.init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
+    host.node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
     host.wait_until_ready().await;
     sleep(Duration::from_secs(2)).await;
     host
@@ -59,14 +59,14 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
             run_command(&host, &format!("MSET{}", mset_args("page:", half, "old"))).await;
         }
         let deadline = Instant::now() + PATIENCE;
-        let mut watch = host.node.watch(Database::ZERO, "page:".into(), None, deadline).await.unwrap();
+        let mut watch = host.node.events().watch(Database::ZERO, "page:".into(), None, deadline).await.unwrap();
         let shard = host.node.inner.replicas.get(ShardId(1)).unwrap();
         let index = || shard.watch_progress().borrow().position.unwrap().index;
         let before = index();
         let prefix = Bytes::new();
-        let changes = |after| host.node.changes_since(Database::ZERO, &prefix, after, deadline);
+        let changes = |after| host.node.events().changes_since(Database::ZERO, &prefix, after, deadline);
         let position = changes(None).await.unwrap().position;
-        let done = host.node.delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
+        let done = host.node.keys().delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
         assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next().await;
@@ -79,7 +79,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
 fn flush_that_misses_a_shard_deletes_nothing() {
     with_hosts(5, |mut hosts, _fabric| async move {
         let asked = BootstrapRequest { shards: 10, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
-        hosts[0].node.init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
+        hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
         sleep(Duration::from_secs(3)).await;
         for number in 0..30 {
             hosts[0].put(number).await.unwrap();
@@ -92,7 +92,7 @@ fn flush_that_misses_a_shard_deletes_nothing() {
             || hosts[0].node.inner.replicas.all().into_iter().map(|it| it.read_applied_state().state.key_count());
         sleep(Duration::from_secs(3)).await;
         let before: u64 = stored().sum();
-        let flushed = hosts[0].node.delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await;
+        let flushed = hosts[0].node.keys().delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await;
         assert!(matches!(flushed, Err(DeletePrefixError::NotApplied(_))), "{flushed:?}");
         assert!(0 < before && stored().sum::<u64>() == before);
     });
@@ -108,7 +108,7 @@ fn full_hash_tag_is_evicted_for_new_keys_of_other_shards() {
         }
         bootstrap_with_policy(&hosts, EvictionPolicy::AllKeysLru).await;
         let slot = |tag: &str| steadfast_codec::types::Slot::for_key_bytes(tag.as_bytes());
-        let shard_of = hosts[0].node.slot_to_shard_fn();
+        let shard_of = hosts[0].node.commands().slot_to_shard_fn();
         assert_ne!(shard_of(slot("a")), shard_of(slot("b")));
         let value = "v".repeat(2_000);
         for (tag, keys) in [("{a}", 1_200), ("{b}", 600)] {

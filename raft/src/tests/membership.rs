@@ -19,7 +19,7 @@ impl SimHost {
         asked: &MembershipChangeRequest,
     ) -> Result<MembershipOperationId, MembershipChangeError> {
         let deadline = Instant::now() + PATIENCE;
-        self.node.begin_membership_change(asked, "a test", None, deadline).await.map(|begun| begun.operation)
+        self.node.admin().begin_membership_change(asked, "a test", None, deadline).await.map(|begun| begun.operation)
     }
 
     /// Begins an operation and waits for its end.
@@ -31,7 +31,7 @@ impl SimHost {
     /// Requests a change that is already in effect.
     async fn repeat_change(&self, asked: &MembershipChangeRequest) -> RedundantMembershipChange {
         let deadline = Instant::now() + PATIENCE;
-        match self.node.begin_membership_change(asked, "the same", None, deadline).await {
+        match self.node.admin().begin_membership_change(asked, "the same", None, deadline).await {
             Err(MembershipChangeError::AlreadyDone(already)) => *already,
             other => panic!("{asked:?}: {other:?}"),
         }
@@ -40,20 +40,20 @@ impl SimHost {
     async fn wait_for_operation(&self, operation: MembershipOperationId) {
         let ended = timeout(OPERATION_PATIENCE, async {
             loop {
-                let progress = self.node.operation_progress(operation).expect("it has begun");
+                let progress = self.node.admin().operation_progress(operation).expect("it has begun");
                 if let Some((_, failed)) = progress.record.ended {
                     return failed;
                 }
                 sleep(Duration::from_millis(50)).await;
             }
         });
-        let progress = || self.node.operation_progress(operation);
+        let progress = || self.node.admin().operation_progress(operation);
         let failed = ended.await.unwrap_or_else(|_| panic!("it goes on: {:#?}", progress()));
         assert_eq!(failed, None);
     }
 
     fn node_ids(&self) -> BTreeSet<u32> {
-        self.node.status().nodes.iter().map(|it| it.node.0).collect()
+        self.node.status().cluster().nodes.iter().map(|it| it.node.0).collect()
     }
 }
 
@@ -72,7 +72,7 @@ fn a_cluster_grows_from_three_to_five_and_shrinks_again() {
         hosts[1].run_change(&add_node_request(4)).await;
         assert_eq!(hosts[4].node_ids(), BTreeSet::from([1, 2, 3, 4, 5]));
         assert_every_shard_serves(&hosts, 6).await;
-        let replicas = |host: &SimHost| host.node.status().shards.len() - 1;
+        let replicas = |host: &SimHost| host.node.status().cluster().shards.len() - 1;
         let counts: Vec<usize> = hosts.iter().map(replicas).collect();
         assert!(counts.iter().all(|count| (3..=4).contains(count)), "{counts:?}");
 
@@ -223,7 +223,7 @@ fn replacement_keeps_the_old_node_when_the_new_one_leaves() {
         removed.await.expect("it joins, and may go");
         let ended = timeout(PATIENCE, async {
             loop {
-                let record = hosts[0].node.operation_progress(replacing).expect("it has begun").record;
+                let record = hosts[0].node.admin().operation_progress(replacing).expect("it has begun").record;
                 match record.ended {
                     Some((_, failed)) => return failed,
                     None => sleep(Duration::from_millis(50)).await,
@@ -261,16 +261,21 @@ fn invalid_membership_changes_are_refused_and_change_nothing() {
             let refused = hosts[0].begin_change(asked).await.expect_err("it makes no sense").to_string();
             assert!(refused.contains(words), "{asked:?}: {refused}");
         }
-        assert_eq!(hosts[0].node.membership_operations().len(), 0, "nothing has begun");
+        assert_eq!(hosts[0].node.admin().membership_operations().len(), 0, "nothing has begun");
 
         // A plan that was overtaken is void.
         let deadline = Instant::now() + PATIENCE;
-        let plan =
-            hosts[0].node.plan_membership_change(&add_node_request(3), None, deadline).await.expect("it is free");
+        let plan = hosts[0]
+            .node
+            .admin()
+            .plan_membership_change(&add_node_request(3), None, deadline)
+            .await
+            .expect("it is free");
         hosts[1].run_change(&add_node_request(4)).await;
         // So is one that has begun, whatever a second time would come to.
         for asked in [add_node_request(3), add_node_request(4)] {
-            let late = hosts[0].node.begin_membership_change(&asked, "", Some(plan.map_version), deadline).await;
+            let late =
+                hosts[0].node.admin().begin_membership_change(&asked, "", Some(plan.map_version), deadline).await;
             assert!(matches!(late, Err(MembershipChangeError::Outdated { .. })), "{late:?}");
         }
         assert_eq!(hosts[1].node_ids(), BTreeSet::from([1, 2, 3, 4]), "no id was spent on a refusal");
@@ -314,7 +319,7 @@ fn repeated_membership_change_request_is_idempotent() {
             assert_eq!((again.why.as_str(), found.operation), (after, begun));
             assert!(found.record.ended.is_some() && found.changes_left == 0, "{found:?}");
         }
-        assert_eq!(hosts[2].node.membership_operations().len(), 5, "the history has each once");
+        assert_eq!(hosts[2].node.admin().membership_operations().len(), 5, "the history has each once");
     });
 }
 
@@ -349,7 +354,7 @@ fn leftover_snapshots_of_removed_replicas_are_erased_at_start() {
         let from = hosts.iter().position(has).expect("three have it");
         let to = hosts.iter().position(|host| !has(host)).expect("one has not");
         hosts[from].put(1).await.expect("it serves");
-        let saved = hosts[from].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await;
+        let saved = hosts[from].node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE).await;
         saved.expect("there is room");
         // It erases the log, then fails with the snapshots: what a crash between the two leaves.
         hosts[from].keeps_snapshots.store(true, Ordering::Relaxed);
@@ -391,7 +396,7 @@ async fn add_node_with_full_disk(hosts: &[SimHost]) -> MembershipOperationId {
         hosts[number % 3].put(number).await.expect("the others have room");
         sleep(Duration::from_millis(500)).await;
     }
-    let progress = hosts[0].node.operation_progress(adding).expect("it has begun");
+    let progress = hosts[0].node.admin().operation_progress(adding).expect("it has begun");
     assert_eq!(progress.record.ended, None, "it has nothing of its share");
     let waits_for = progress.stall_reason.expect("it says so");
     assert!(waits_for.starts_with("n4 gets no replicas because its disk"), "{waits_for}");
@@ -404,7 +409,7 @@ fn new_node_gets_replicas_only_once_its_disk_has_room() {
         let adding = add_node_with_full_disk(&hosts).await;
         hosts[3].disk.set_free_bytes(64 << 20);
         hosts[0].wait_for_operation(adding).await;
-        assert!(1 < hosts[3].node.status().shards.len(), "it has its share");
+        assert!(1 < hosts[3].node.status().cluster().shards.len(), "it has its share");
         assert_every_shard_serves(&hosts, 6).await;
     });
 }

@@ -351,7 +351,7 @@ impl SimHost {
     async fn wait_for_all_replicas(&self, shards: usize) {
         self.wait_until_ready().await;
         let whole = timeout(PATIENCE, async {
-            while self.node.status().shards.len() <= shards {
+            while self.node.status().cluster().shards.len() <= shards {
                 sleep(Duration::from_millis(10)).await;
             }
         });
@@ -361,11 +361,11 @@ impl SimHost {
 
     async fn wait_until_ready(&self) {
         let ready = timeout(PATIENCE, async {
-            while self.node.why_not_ready().is_some() {
+            while self.node.status().why_not_ready().is_some() {
                 sleep(Duration::from_millis(10)).await;
             }
         });
-        assert!(ready.await.is_ok(), "not ready: {:?}", self.node.why_not_ready());
+        assert!(ready.await.is_ok(), "not ready: {:?}", self.node.status().why_not_ready());
     }
 
     /// Is claimed by a coordinator that then goes away.
@@ -375,14 +375,14 @@ impl SimHost {
     }
 
     async fn bootstrap(&self, hosts: &[usize]) -> Result<BootstrappedCluster, BootstrapError> {
-        self.node.init_cluster(bootstrap_request(hosts), Instant::now() + PATIENCE).await
+        self.node.admin().init_cluster(bootstrap_request(hosts), Instant::now() + PATIENCE).await
     }
 
     async fn put(&self, number: usize) -> Result<ShardResponse<WriteResult>, RequestError> {
         let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("the key is short");
         let value = Value::try_from(Bytes::from(vec![7; 1000])).expect("the value is short");
         let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
-        self.node.write(put, Instant::now() + PATIENCE).await
+        self.node.keys().write(put, Instant::now() + PATIENCE).await
     }
 
     async fn failure_reason(&self) -> Option<String> {
@@ -397,7 +397,7 @@ const SHARD: ShardId = ShardId(1);
 async fn bootstrap_one_shard(hosts: &[SimHost]) -> (usize, usize) {
     let all: Vec<usize> = (0..hosts.len()).collect();
     let one = BootstrapRequest { shards: 1, ..bootstrap_request(&all) };
-    let response = hosts[0].node.init_cluster(one, Instant::now() + PATIENCE).await;
+    let response = hosts[0].node.admin().init_cluster(one, Instant::now() + PATIENCE).await;
     response.expect("all are free");
     let leads = |host: &&SimHost| host.node.inner.replicas.get(SHARD).is_some_and(|shard| shard.is_leader());
     let leader = hosts.iter().position(|host| leads(&host)).expect("founding elects one");
@@ -413,7 +413,7 @@ pub(crate) fn put_command(name: &str, value: usize) -> WriteRequest {
 async fn get_value(host: &SimHost, name: &str) -> Option<Bytes> {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let deadline = Instant::now() + PATIENCE;
-    let read = host.node.get(key, ReadConsistency::Linearizable, deadline).await;
+    let read = host.node.keys().get(key, ReadConsistency::Linearizable, deadline).await;
     read.expect("it is read").body.map(|found| found.string_value().expect("a value").clone().into_bytes())
 }
 

@@ -26,16 +26,20 @@ fn test_namespace(name: &str, quota_bytes: Option<u64>, policy: EvictionPolicy) 
 
 async fn set_namespace(host: &SimHost, namespace: NamespaceConfig) {
     let deadline = Instant::now() + PATIENCE;
-    host.node.edit_namespaces(|all| all.set(namespace.clone()), deadline).await.unwrap().unwrap();
+    host.node.settings().edit_namespaces(|all| all.set(namespace.clone()), deadline).await.unwrap().unwrap();
 }
 
 /// Has a script write `key` twice, the second time with a long value, and returns the answer.
 async fn run_growing_script(host: &SimHost, key: &'static str) -> String {
     let text = "redis.call('SET', KEYS[1], 'v') redis.call('SET', KEYS[1], string.rep('x', 20000))";
     let (operation, _) = CommandSpec::by_name(b"EVAL").unwrap();
-    let mut calls =
-        vec![host.node.validate_call(Database::ZERO, operation, vec![text.into(), "1".into(), key.into()]).unwrap()];
-    format!("{:?}", host.node.run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await)
+    let mut calls = vec![
+        host.node
+            .commands()
+            .validate_call(Database::ZERO, operation, vec![text.into(), "1".into(), key.into()])
+            .unwrap(),
+    ];
+    format!("{:?}", host.node.keys().run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await)
 }
 
 #[test]
@@ -59,12 +63,12 @@ fn quotas_hold_at_every_node_and_for_scripts() {
         }
         assert_replicas_equal(&hosts).await;
         let sums = |name: &str| {
-            let counts = hosts.iter().map(|host| host.node.namespace_counts()[name]);
+            let counts = hosts.iter().map(|host| host.node.status().namespace_counts()[name]);
             counts
                 .fold((0, 0, 0, 0), |sum, it| (sum.0 + it.hits, sum.1 + it.misses, sum.2 + it.keys, sum.3 + it.evicted))
         };
         assert_eq!([sums("page"), sums("lock")], [(90, 0, 38, 52), (0, 3, 0, 0)]);
-        let metrics = hosts[0].node.render_metrics();
+        let metrics = hosts[0].node.status().render_metrics();
         assert!(metrics.contains("steadfast_namespace_keys{namespace=\"page\",shard=\"1\"} 19\n"));
     });
 }
@@ -77,14 +81,14 @@ fn a_quota_on_one_shard_undoes_a_write_on_both() {
         let node = &hosts[1].node;
         for (bytes, fits) in [(600, false), (100, true)] {
             let args = vec!["b".into(), "v".into(), "a".into(), vec![7; bytes].into()];
-            let mut calls = vec![node.parse_call(Database::ZERO, b"MSET", args).unwrap()];
-            let reply = node.run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await;
+            let mut calls = vec![node.commands().parse_call(Database::ZERO, b"MSET", args).unwrap()];
+            let reply = node.keys().run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE).await;
             assert_eq!(format!("{reply:?}").contains("the namespace a would exceed"), !fits, "{reply:?}");
             for key in ["a", "b"] {
                 assert_eq!(get_value(&hosts[2], key).await.is_some(), fits);
             }
         }
-        assert!(node.render_metrics().contains("steadfast_cross_shard_request_seconds_count 2\n"));
+        assert!(node.status().render_metrics().contains("steadfast_cross_shard_request_seconds_count 2\n"));
     });
 }
 
@@ -97,7 +101,7 @@ fn shards_catch_up_with_an_interrupted_namespace_change() {
         all.set(test_namespace("page", Some(10), EvictionPolicy::AllKeysLfu)).unwrap();
         all.version = 1;
         let command = MetaCommand::Namespaces(all.into());
-        hosts[0].node.commit_meta_command_and_wait(command, Instant::now() + PATIENCE).await.unwrap();
+        hosts[0].node.settings().commit_meta_command_and_wait(command, Instant::now() + PATIENCE).await.unwrap();
         assert_replicas_equal(&hosts).await;
         assert!(get_value(&hosts[0], "page").await.is_none());
     });
@@ -119,6 +123,6 @@ fn node_full_of_protected_keys_refuses_writes() {
         let refused = put(&hosts[0], "lock", value, None).await;
         assert!(matches!(refused, Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. }))));
         assert!(run_growing_script(&hosts[0], "lock").await.contains("OutOfMemory"));
-        assert_eq!(hosts[0].node.removed_key_counts().evicted, 0);
+        assert_eq!(hosts[0].node.status().removed_key_counts().evicted, 0);
     });
 }

@@ -10,8 +10,8 @@ use steadfast_state::failure::FailureKind;
 
 use super::*;
 use crate::node::api::KeyScanRangeAndLimits;
-use crate::service::cursors::ScanCursorError;
-use crate::service::views::{CollectionSnapshotHandle, CollectionViewError};
+use crate::service::keys::cursors::ScanCursorError;
+use crate::service::keys::views::{CollectionSnapshotHandle, CollectionViewError};
 
 fn test_deadline() -> Instant {
     Instant::now() + PATIENCE
@@ -21,6 +21,7 @@ async fn bootstrap_with_shards(hosts: &[SimHost], shards: u32) {
     let all: Vec<usize> = (0..hosts.len()).collect();
     hosts[0]
         .node
+        .admin()
         .init_cluster(BootstrapRequest { shards, ..bootstrap_request(&all) }, test_deadline())
         .await
         .expect("all are free");
@@ -32,19 +33,29 @@ async fn bootstrap_with_shards(hosts: &[SimHost], shards: u32) {
 /// Stores `count` keys that begin with `prefix`, and returns them.
 async fn put_keys(host: &SimHost, prefix: &str, count: usize) -> BTreeSet<Bytes> {
     let names: Vec<_> = (0..count).map(|number| format!("{prefix}{number:03}")).collect();
-    for written in join_all(names.iter().map(|name| host.node.write(put_command(name, 1), test_deadline()))).await {
+    for written in
+        join_all(names.iter().map(|name| host.node.keys().write(put_command(name, 1), test_deadline()))).await
+    {
         written.expect("it serves");
     }
     names.into_iter().map(Bytes::from).collect()
 }
 
 async fn run_command(host: &SimHost, name: &str, words: impl IntoIterator<Item = Bytes>) {
-    let call = host.node.parse_call(Database::ZERO, name.as_bytes(), words.into_iter().collect()).expect("it is valid");
-    host.node.run_calls(&mut vec![call], ReadConsistency::Linearizable, test_deadline()).await.expect("it serves");
+    let call = host
+        .node
+        .commands()
+        .parse_call(Database::ZERO, name.as_bytes(), words.into_iter().collect())
+        .expect("it is valid");
+    host.node
+        .keys()
+        .run_calls(&mut vec![call], ReadConsistency::Linearizable, test_deadline())
+        .await
+        .expect("it serves");
 }
 
 async fn scan_page(node: &Node, cursor: u64, count: usize) -> Result<(Vec<Bytes>, u64), ScanCursorError> {
-    let (keys, next) = node.scan(Database::ZERO, cursor, b"", count).await?;
+    let (keys, next) = node.keys().scan(Database::ZERO, cursor, b"", count).await?;
     Ok((keys.into_iter().map(|listed| listed.key).collect(), next))
 }
 
@@ -158,7 +169,7 @@ fn listing_fills_its_page_from_a_single_shard() {
                 bytes_max,
                 with_values: false,
             };
-            let page = hosts[0].node.list_keys(scan, ReadConsistency::Linearizable, &[], test_deadline()).await;
+            let page = hosts[0].node.keys().list_keys(scan, ReadConsistency::Linearizable, &[], test_deadline()).await;
             let keys: Vec<_> = page.unwrap().keys.into_iter().map(|listed| listed.key).collect();
             assert_eq!(keys, expected);
             from = [&keys[99][..], b"\0"].concat().into();
@@ -177,8 +188,8 @@ async fn push_list_items(host: &SimHost) -> Vec<Bytes> {
 
 async fn open_view(host: &SimHost) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
     let key = Key::try_from(QUEUE).unwrap();
-    let read = host.node.get(key.clone(), ReadConsistency::Linearizable, test_deadline()).await.unwrap();
-    host.node.open_collection_view(key, &read.header, test_deadline()).await
+    let read = host.node.keys().get(key.clone(), ReadConsistency::Linearizable, test_deadline()).await.unwrap();
+    host.node.keys().open_collection_view(key, &read.header, test_deadline()).await
 }
 
 fn open_view_count(hosts: &[SimHost]) -> usize {
@@ -246,14 +257,15 @@ fn large_replies_reach_leaders_followers_and_nodes_without_a_replica() {
         run_command(&hosts[0], "SET", [QUEUE, value.clone()]).await;
         let whole = vec![RedisReply::Bytes(value); 90];
         for SimHost { node, .. } in &hosts {
-            let mget = node.parse_call(Database::ZERO, b"MGET", vec![QUEUE; 90]).unwrap();
+            let mget = node.commands().parse_call(Database::ZERO, b"MGET", vec![QUEUE; 90]).unwrap();
             let logged = node
+                .keys()
                 .exec_transaction(Vec::new(), vec![mget.clone()], test_deadline())
                 .await
                 .unwrap()
                 .into_call_replies();
             assert!(logged == Some(vec![RedisReply::List(whole.clone())]));
-            let opened = node.stream_reply(mget, ReadConsistency::Linearizable, test_deadline()).await.unwrap();
+            let opened = node.keys().stream_reply(mget, ReadConsistency::Linearizable, test_deadline()).await.unwrap();
             assert_eq!(node.inner.views.view_count() == 1, node.inner.replicas.get(SHARD).is_some());
             let (mut stream, mut parts) = (opened.body, Vec::new());
             while let page @ [_, ..] = &stream.next_page().await.unwrap()[..] {
@@ -273,8 +285,9 @@ fn streamed_replies_share_the_memory_of_an_unchanged_value() {
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;
         let node = &hosts[0].node;
-        let lrange = node.parse_call(Database::ZERO, b"LRANGE", vec![QUEUE, "0".into(), "-1".into()]).unwrap();
-        let open = || node.stream_reply(lrange.clone(), ReadConsistency::Linearizable, test_deadline());
+        let lrange =
+            node.commands().parse_call(Database::ZERO, b"LRANGE", vec![QUEUE, "0".into(), "-1".into()]).unwrap();
+        let open = || node.keys().stream_reply(lrange.clone(), ReadConsistency::Linearizable, test_deadline());
         let mut streams = Vec::new();
         for _ in 0..2 {
             streams.extend(join_all((0..5).map(|_| open())).await.into_iter().map(Result::unwrap));

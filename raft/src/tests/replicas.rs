@@ -16,13 +16,13 @@ impl SimHost {
     async fn wait_for_unready_reason(&self, words: &str) -> String {
         let said = timeout(PATIENCE, async {
             loop {
-                match self.node.why_not_ready() {
+                match self.node.status().why_not_ready() {
                     Some(why) if why.contains(words) => return why,
                     Some(_) | None => sleep(Duration::from_millis(10)).await,
                 }
             }
         });
-        said.await.unwrap_or_else(|_| panic!("not {words}: {:?}", self.node.why_not_ready()))
+        said.await.unwrap_or_else(|_| panic!("not {words}: {:?}", self.node.status().why_not_ready()))
     }
 }
 
@@ -40,7 +40,7 @@ fn one_shard_that_cannot_be_opened_leaves_the_others_alone() {
         let unreadable = Some((ShardId(4), io::ErrorKind::Other));
         bootstrap_with_odd_host(&mut hosts, &fabric, SimHostOptions { unreadable, ..SimHostOptions::default() }).await;
         hosts[2].wait_for_unready_reason("shard s4").await;
-        let status = hosts[2].node.status();
+        let status = hosts[2].node.status().cluster();
         let roles = status.shards.iter().map(|it| (it.shard.0, it.role == ReplicaRole::Halted));
         assert!(roles.eq((0..=6).map(|number| (number, number == 4))), "{status:?}");
         // Its keys are served through this node all the same: by the others.
@@ -61,7 +61,7 @@ fn replica_opens_once_its_disk_recovers() {
         hosts[2].unreadable.lock().take();
         sleep(PATIENCE).await;
         hosts[2].wait_for_all_replicas(6).await;
-        let statuses = hosts[2].node.status().shards;
+        let statuses = hosts[2].node.status().cluster().shards;
         assert!(statuses.iter().all(|it| it.role != ReplicaRole::Halted), "{statuses:?}");
         assert_eq!(hosts[2].wal_groups(), all_group_ids(6));
     });
@@ -109,7 +109,7 @@ fn the_shards_of_a_node_build_snapshots_one_after_another() {
         assert_every_shard_serves(&hosts, 6).await;
         let deadline = Instant::now() + PATIENCE;
         let node = &hosts[2].node;
-        let asked = (0..=6).map(|shard| node.take_snapshot(ShardId(shard), deadline));
+        let asked = (0..=6).map(|shard| node.admin().take_snapshot(ShardId(shard), deadline));
         for snapshot in join_all(asked).await {
             snapshot.expect("there is room");
         }
@@ -124,7 +124,7 @@ fn queued_snapshot_is_reported_as_queued_and_taken_later() {
         let inner = &hosts[leader].node.inner;
         let turn = inner.replicas.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
         let deadline = Instant::now() + Duration::from_secs(1);
-        let waits = hosts[leader].node.take_snapshot(SHARD, deadline).await;
+        let waits = hosts[leader].node.admin().take_snapshot(SHARD, deadline).await;
         assert_eq!(waits, Err(SnapshotRequestError::StillQueued { shard: SHARD }));
         // The meta shard stops while it waits for the turn after that.
         let meta = inner.replicas.get(ShardId::META).expect("it was founded");
@@ -132,7 +132,7 @@ fn queued_snapshot_is_reported_as_queued_and_taken_later() {
         sleep(Duration::from_millis(10)).await;
         meta.stop().await;
         drop(turn);
-        let saved = hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await;
+        let saved = hosts[leader].node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE).await;
         saved.expect("the turn came");
     });
 }
@@ -175,7 +175,7 @@ fn serving_threads_never_call_the_disk() {
             hosts.push(start_host_on_disk(&fabric, host, disk, &host_address(host)).await.expect("it starts"));
         }
         let (leader, follower) = bootstrap_one_shard(&hosts).await;
-        let snapshot = hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE);
+        let snapshot = hosts[leader].node.admin().take_snapshot(SHARD, Instant::now() + PATIENCE);
         snapshot.await.expect("there is room");
         // As each does every second.
         hosts[leader].node.inner.ctx.directory.save_peer_history().await.expect("there is room");
@@ -226,16 +226,16 @@ fn leadership_moves_off_a_disk_too_full_for_the_largest_entry() {
         }
         assert!(0 < inner.ctx.directory.wal().stats().disk_free_bytes, "some is left");
         sleep(NOTICED).await;
-        let unready = full.node.why_not_ready().expect("it is full");
+        let unready = full.node.status().why_not_ready().expect("it is full");
         assert!(unready.contains("disk is full"), "{unready}");
-        assert!(full.node.status().shards.iter().all(|it| it.leader != Some(inner.ctx.node_id())));
+        assert!(full.node.status().cluster().shards.iter().all(|it| it.leader != Some(inner.ctx.node_id())));
         assert!(hosts[other].node.inner.leaders.is_peer_disk_full(inner.ctx.node_id()));
         for number in 0..50 {
             full.put(number).await.expect("others have room");
         }
         full.disk.set_free_bytes(64 << 20);
         sleep(NOTICED).await;
-        assert_eq!(full.node.why_not_ready(), None);
+        assert_eq!(full.node.status().why_not_ready(), None);
     });
 }
 
@@ -304,21 +304,21 @@ fn a_node_is_ready_only_once_it_has_caught_up() {
         let is_ready_for_peer = || {
             let is_connected = hosts[0].node.inner.ctx.transport().peer(NodeId(3));
             is_connected.is_some_and(|peer| peer.is_connected())
-                && !hosts[0].node.cluster_problems().unready.contains_key(&NodeId(3))
+                && !hosts[0].node.status().cluster_problems().unready.contains_key(&NodeId(3))
         };
         let began = Instant::now();
-        while back.node.why_not_ready().is_some() && !is_ready_for_peer() {
-            assert!(began.elapsed() < PATIENCE, "{:?}", back.node.why_not_ready());
+        while back.node.status().why_not_ready().is_some() && !is_ready_for_peer() {
+            assert!(began.elapsed() < PATIENCE, "{:?}", back.node.status().why_not_ready());
             sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(back.node.status().shards[1].keys, 300);
+        assert_eq!(back.node.status().cluster().shards[1].keys, 300);
 
         // Writes keep a follower a few entries behind, which is no lag.
         sleep(NOTICED).await;
         for number in 0..200 {
             hosts[0].put(number).await.expect("all are up");
-            assert_eq!(back.node.why_not_ready(), None);
-            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.cluster_problems());
+            assert_eq!(back.node.status().why_not_ready(), None);
+            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.status().cluster_problems());
             sleep(Duration::from_millis(50)).await;
         }
     });
@@ -356,7 +356,7 @@ fn node_that_cannot_open_files_keeps_running() {
         assert_eq!(host.failure_reason().await, None);
         host.disk.set_failure_mode(SimDiskFailureMode::Nothing);
         sleep(NOTICED).await;
-        assert_eq!(host.node.why_not_ready(), None);
+        assert_eq!(host.node.status().why_not_ready(), None);
     });
 }
 
@@ -384,7 +384,7 @@ async fn put_numbered_values(host: &SimHost, numbers: std::ops::Range<u8>) {
         let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("it is short");
         let value = Value::try_from(Bytes::from(vec![number; VALUE_BYTES])).expect("it is short");
         let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
-        host.node.write(put, Instant::now() + PATIENCE).await.expect("it serves");
+        host.node.keys().write(put, Instant::now() + PATIENCE).await.expect("it serves");
     }
 }
 
@@ -454,7 +454,7 @@ fn cluster_with_many_shards_serves_and_restarts() {
         for host in &hosts {
             host.wait_for_all_replicas(6).await;
             assert_eq!(host.wal_groups(), all_group_ids(6));
-            assert_eq!(host.node.status().shards.len(), 7);
+            assert_eq!(host.node.status().cluster().shards.len(), 7);
         }
         assert_every_shard_serves(&hosts, 6).await;
         // All at once: nobody is left to say what the map was.
@@ -484,7 +484,7 @@ async fn put_if(
     let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("the key is short");
     let value = Value::try_from(Bytes::from(vec![7; bytes])).expect("the value is short");
     let put = WriteRequest::single(KeyCommand::Put { key, value, ttl: None }, Some(predicate));
-    Ok(host.node.write(put, Instant::now() + PATIENCE).await?.body)
+    Ok(host.node.keys().write(put, Instant::now() + PATIENCE).await?.body)
 }
 
 #[test]
@@ -519,7 +519,7 @@ fn memory_limit_applies_to_all_shards_together() {
         }
         // A key counts for 1,260 bytes, so about half of them fit; no shard alone is near it.
         assert!((20..40).contains(&refused), "{refused} of 60 were refused");
-        let bytes = |host: &SimHost| host.node.status().shards.iter().map(|it| it.bytes).sum::<u64>();
+        let bytes = |host: &SimHost| host.node.status().cluster().shards.iter().map(|it| it.bytes).sum::<u64>();
         let most = hosts.iter().map(bytes).max().expect("hosts");
         // What other leaders have stored and this replica is yet to apply may come on top.
         assert!((BYTES_MAX - 5_000..=BYTES_MAX + 5_000).contains(&most), "{most} bytes");
@@ -545,7 +545,7 @@ fn shut_down_under_load(seed: u64) {
             while !*stopped.1.borrow() {
                 let name = format!("{client}-{count}");
                 let deadline = Instant::now() + PATIENCE;
-                let written = hosts[follower].node.write(put_command(&name, 1), deadline).await;
+                let written = hosts[follower].node.keys().write(put_command(&name, 1), deadline).await;
                 written.unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
                 count += 1;
             }
@@ -568,7 +568,7 @@ fn a_node_stops_even_if_its_disk_hangs() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, _) = bootstrap_one_shard(&hosts).await;
         hosts[leader].disk.set_sync_latency(Duration::from_secs(60));
-        let written = hosts[leader].node.write(put_command("k", 1), Instant::now() + PATIENCE);
+        let written = hosts[leader].node.keys().write(put_command("k", 1), Instant::now() + PATIENCE);
         let began = Instant::now();
         let stopped = hosts[leader].node.shutdown(began + Duration::from_secs(3));
         // What becomes of the write is for another test.

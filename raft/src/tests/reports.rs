@@ -30,10 +30,10 @@ fn every_node_has_status_reports_of_all_others() {
             let replicas = facts.replicas.iter();
             replicas.map(|it| (it.replica, it.role, it.bytes, it.keys)).collect::<Vec<_>>()
         };
-        let own = hosts.iter().enumerate().map(|(index, host)| held(&host.node.node_reports()[index]));
+        let own = hosts.iter().enumerate().map(|(index, host)| held(&host.node.status().node_reports()[index]));
         let own: Vec<_> = own.collect();
         for host in &hosts {
-            let nodes = host.node.node_reports();
+            let nodes = host.node.status().node_reports();
             assert_eq!(nodes.iter().map(held).collect::<Vec<_>>(), own);
             assert_eq!(nodes.iter().map(led_shard_count).sum::<usize>(), 7, "{nodes:?}");
             for (index, facts) in nodes.iter().enumerate() {
@@ -43,7 +43,7 @@ fn every_node_has_status_reports_of_all_others() {
                 assert!(facts.disk_free_bytes < facts.disk_total_bytes, "{facts:?}");
             }
             assert!(nodes[1].disk_free_bytes < 1 << 30, "{nodes:?}");
-            let shards = host.node.shard_reports();
+            let shards = host.node.status().shard_reports();
             assert_eq!(shards.len(), 7, "{shards:?}");
             for shard in shards {
                 let of = |it: &&ReplicaReport| it.role == steadfast_codec::types::ReplicaRole::Leader;
@@ -60,7 +60,8 @@ fn cluster_map_records_the_zones_that_nodes_announce() {
     with_hosts(4, |mut hosts, fabric| async move {
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
         let asked = changes::MembershipChangeRequest::Add { peer: host_address(3) };
-        let begun = hosts[1].node.begin_membership_change(&asked, "a test", None, Instant::now() + PATIENCE).await;
+        let begun =
+            hosts[1].node.admin().begin_membership_change(&asked, "a test", None, Instant::now() + PATIENCE).await;
         begun.expect("it is free");
         for host in &hosts {
             host.wait_for_zones(&["z0", "z1", "z2", "z3"]).await;
@@ -78,7 +79,7 @@ fn cluster_map_records_the_zones_that_nodes_announce() {
         sleep(PATIENCE).await;
         hosts[0].wait_for_zones(&["z0", "attic", "z2", "z3"]).await;
         for host in [&hosts[0], &moved] {
-            assert_eq!(host.node.node_reports()[1].zone, "attic");
+            assert_eq!(host.node.status().node_reports()[1].zone, "attic");
         }
         let disk = moved.crash().await;
         let odd = SimHostOptions { zone: Some(""), ..SimHostOptions::default() };
@@ -113,7 +114,7 @@ fn last_report_of_a_silent_node_is_kept_and_ages() {
         assert_every_shard_serves(&hosts, 6).await;
         sleep(TOLD).await;
         for host in &hosts {
-            let nodes = host.node.node_reports();
+            let nodes = host.node.status().node_reports();
             let gone = &nodes[2];
             assert!(!gone.is_recently_received() && gone.heard_ms_ago.is_some_and(|ms| 5_000 < ms), "{gone:?}");
             assert_eq!((&*gone.zone, gone.replicas.len()), ("z2", 7));
@@ -123,7 +124,7 @@ fn last_report_of_a_silent_node_is_kept_and_ages() {
         // Without a majority nobody leads, and a node still has an answer.
         hosts.pop().expect("there are two").crash().await;
         sleep(limits::PEER_SILENCE_MAX).await;
-        let nodes = hosts[0].node.node_reports();
+        let nodes = hosts[0].node.status().node_reports();
         assert_eq!((nodes.len(), led_shard_count(&nodes[0]), nodes[0].lag_entries), (3, 0, None), "{nodes:?}");
     });
 }
@@ -137,7 +138,7 @@ fn unopenable_replica_is_reported_to_peers() {
         let odd = SimHostOptions { unreadable, ..SimHostOptions::default() };
         hosts.push(start_host_with_options(&fabric, 2, disk, &host_address(2), odd).await.expect("it starts"));
         sleep(PATIENCE).await;
-        let roles = hosts[0].node.node_reports()[2].replicas.iter().map(|it| it.role).collect::<Vec<_>>();
+        let roles = hosts[0].node.status().node_reports()[2].replicas.iter().map(|it| it.role).collect::<Vec<_>>();
         let halted: Vec<_> = roles.iter().map(|role| *role == steadfast_codec::types::ReplicaRole::Halted).collect();
         assert_eq!(halted, [false, false, false, false, true, false, false]);
     });

@@ -12,7 +12,7 @@ use super::eviction::{bootstrap_with_policy, memory_limited_options};
 use super::sessions::{deadline, run};
 use super::*;
 use crate::node::api::RequestRefusal;
-use crate::service::restore::{ClusterSettings, RestoreError, RestoreStart};
+use crate::service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use crate::service::sessions::SessionTtl;
 
 const BACKUP: u64 = 7;
@@ -21,12 +21,12 @@ const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restor
 
 async fn start(host: &SimHost, holder: u64, is_renewal: bool) -> Result<u64, RestoreError> {
     let start = RestoreStart { backup: BACKUP, revision: Revision(0), holder, is_renewal };
-    Box::pin(host.node.start_restore(start, deadline())).await
+    Box::pin(host.node.admin().start_restore(start, deadline())).await
 }
 
 async fn finish(host: &SimHost, attempt: u64) -> Result<(), RestoreError> {
     let settings = ClusterSettings::of(host.node.inner.ctx.routing_table().cluster_map());
-    Box::pin(host.node.finish_restore(BACKUP, Some(attempt), &settings, deadline())).await
+    Box::pin(host.node.admin().finish_restore(BACKUP, Some(attempt), &settings, deadline())).await
 }
 
 async fn push(host: &SimHost, attempt: Option<u64>, key: &str) -> Result<RedisReply, RequestError> {
@@ -40,17 +40,17 @@ async fn assert_closed_to_clients(node: &Node, [a, b, ..]: [&str; 6]) {
     {
         assert_eq!(run(node, words).await, Err(IN_PROGRESS), "{words:?}");
     }
-    assert_eq!(node.write(put_command(b, 1), deadline()).await.err(), Some(IN_PROGRESS));
+    assert_eq!(node.keys().write(put_command(b, 1), deadline()).await.err(), Some(IN_PROGRESS));
     assert_eq!(
-        node.open_session(SessionTtl::from_ms(9_000).expect("valid"), deadline()).await.err(),
+        node.sessions().open(SessionTtl::from_ms(9_000).expect("valid"), deadline()).await.err(),
         Some(IN_PROGRESS)
     );
-    assert_eq!(node.set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await, Err(IN_PROGRESS));
-    assert_eq!(node.schedule_flush(node.cluster_time(), deadline()).await, Err(IN_PROGRESS));
-    let users = node.users_linearizable(deadline()).await.expect("reads go on");
-    assert_eq!(node.compare_and_set_users((*users).clone(), deadline()).await, Err(IN_PROGRESS));
+    assert_eq!(node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await, Err(IN_PROGRESS));
+    assert_eq!(node.keys().schedule_flush(node.keys().cluster_time(), deadline()).await, Err(IN_PROGRESS));
+    let users = node.settings().users_linearizable(deadline()).await.expect("reads go on");
+    assert_eq!(node.settings().compare_and_set_users((*users).clone(), deadline()).await, Err(IN_PROGRESS));
     assert!(run(node, &["MGET", a, b]).await.is_ok() && run(node, &["EVAL_RO", "return 1", "1", a]).await.is_ok());
-    assert!(node.why_not_ready().is_some());
+    assert!(node.status().why_not_ready().is_some());
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn only_the_latest_attempt_writes_until_it_ends_also_after_restarts() {
         assert_eq!(start(&hosts[0], 1, true).await, Err(SUPERSEDED.into()));
         assert_eq!(finish(&hosts[0], first).await, Err(SUPERSEDED.into()));
 
-        hosts[0].node.take_snapshot(ShardId(3), deadline()).await.expect("there is room");
+        hosts[0].node.admin().take_snapshot(ShardId(3), deadline()).await.expect("there is room");
         let mut restarted = Vec::new();
         for (index, host) in hosts.into_iter().enumerate() {
             restarted.push(host.crash_and_restart(&fabric, index).await);
@@ -79,7 +79,7 @@ fn only_the_latest_attempt_writes_until_it_ends_also_after_restarts() {
         assert_eq!(push(&hosts[0], Some(second), keys[2]).await, Err(SUPERSEDED));
         for _ in 0..2 {
             finish(&hosts[0], third).await.expect("it is idempotent");
-            assert_eq!(Vec::from_iter(hosts.iter().filter_map(|host| host.node.why_not_ready())), [""; 0]);
+            assert_eq!(Vec::from_iter(hosts.iter().filter_map(|host| host.node.status().why_not_ready())), [""; 0]);
         }
         for attempt in [first, third] {
             assert_eq!(push(&hosts[1], Some(attempt), keys[2]).await, Err(SUPERSEDED));
@@ -119,11 +119,14 @@ fn abandoning_opens_the_cluster_and_shards_follow_shard_0_by_themselves() {
         let (keys, node) = (bootstrap(&hosts).await, &hosts[0].node);
         // What release 0.3 leaves closes nothing: that cluster may have served for months.
         let begun = MetaCommand::Restore(RestoreRecord { backup: BACKUP, is_complete: false });
-        node.commit_meta_command_and_wait(begun, deadline()).await.expect("it serves");
-        assert_eq!((push(&hosts[1], None, keys[0]).await, node.why_not_ready()), (Ok(RedisReply::Integer(1)), None));
+        node.settings().commit_meta_command_and_wait(begun, deadline()).await.expect("it serves");
+        assert_eq!(
+            (push(&hosts[1], None, keys[0]).await, node.status().why_not_ready()),
+            (Ok(RedisReply::Integer(1)), None)
+        );
         let attempt = start(&hosts[0], 1, false).await.expect("it can be repeated");
         assert_eq!(
-            [node.abandon_restore(deadline()).await, node.abandon_restore(deadline()).await],
+            [node.admin().abandon_restore(deadline()).await, node.admin().abandon_restore(deadline()).await],
             [Ok(true), Ok(false)]
         );
         assert_eq!(push(&hosts[1], Some(attempt), keys[0]).await, Err(SUPERSEDED));
@@ -155,10 +158,10 @@ fn restore_evicts_nothing_and_neither_does_the_cluster_afterwards_if_it_fits() {
                 run(&node, &["SET", &format!("{{a}}{number}"), &value]).await.expect("it was found to fit");
                 sleep(Duration::from_millis(if number == 60 { 1_500 } else { 1 })).await;
             }
-            assert_eq!(node.count_keys(Database::ZERO, deadline()).await, Ok(count));
+            assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await, Ok(count));
             finish(&hosts[0], attempt).await.expect("it holds the fence");
             sleep(Duration::from_secs(5)).await;
-            assert_eq!(node.count_keys(Database::ZERO, deadline()).await == Ok(count), is_kept);
+            assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await == Ok(count), is_kept);
         });
     }
 }

@@ -26,10 +26,10 @@ fn diverged_leader_or_follower_is_rebuilt_and_the_others_are_left_alone() {
         let replica = |host: usize| hosts[host].node.inner.replicas.get(SHARD).expect("it is open");
         for (offset, has_purged) in [(1, false), (0, false), (0, true)] {
             for _ in 0..if has_purged { 2 } else { 1 } {
-                hosts[0].node.write(put_command(key, 1), deadline()).await.expect("it serves");
+                hosts[0].node.keys().write(put_command(key, 1), deadline()).await.expect("it serves");
                 sleep(Duration::from_secs(1)).await;
                 for host in hosts.iter().filter(|_| has_purged) {
-                    host.node.take_snapshot(SHARD, deadline()).await.expect("it has room");
+                    host.node.admin().take_snapshot(SHARD, deadline()).await.expect("it has room");
                 }
             }
             let (wrong, before) = ((leader_of(&hosts, SHARD) + offset) % 3, [0, 1, 2].map(replica));
@@ -40,9 +40,14 @@ fn diverged_leader_or_follower_is_rebuilt_and_the_others_are_left_alone() {
                 eviction: None,
                 commands,
             });
-            hosts[0].node.write(put_command(&format!("{{{key}}}other"), 1), deadline()).await.expect("it serves");
+            hosts[0]
+                .node
+                .keys()
+                .write(put_command(&format!("{{{key}}}other"), 1), deadline())
+                .await
+                .expect("it serves");
             sleep(Duration::from_secs(1)).await;
-            hosts[wrong].node.take_snapshot(SHARD, deadline()).await.expect("the damage reaches its disk");
+            hosts[wrong].node.admin().take_snapshot(SHARD, deadline()).await.expect("the damage reaches its disk");
             compare(&hosts[0]).await;
 
             assert_eq!(get_value(&hosts[wrong], key).await.as_deref(), Some(&b"1"[..]));

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 use super::cross_shard::{bootstrap, isolate, leader_of, shard_of};
 use super::*;
 use crate::node::api::KeyScanRangeAndLimits;
-use crate::service::blocking::{LockRelease, LockWait, WaitEnd};
 use crate::service::modifiers::{IdempotencyKey, WriteModifiers};
 use crate::service::sessions::SessionTtl;
+use crate::service::sessions::{LockRelease, LockWait, WaitEnd};
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -36,21 +36,24 @@ fn sessions_shard(hosts: &[SimHost]) -> ShardId {
 
 async fn open(host: &SimHost, ttl: Duration) -> SessionId {
     let ttl = SessionTtl::from_ms(ttl.as_secs() * 1_000).expect("it is valid");
-    host.node.open_session(ttl, deadline()).await.expect("the cluster serves").id
+    host.node.sessions().open(ttl, deadline()).await.expect("the cluster serves").id
 }
 
 async fn acquire(host: &SimHost, session: SessionId, wait_max: Duration) -> Result<ClaimState, RequestError> {
     let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
-    host.node.acquire_lock(request, LockWait { wait_max, timeout: PATIENCE }, false, pending()).await
+    host.node.sessions().acquire_lock(request, LockWait { wait_max, timeout: PATIENCE }, false, pending()).await
 }
 
 async fn release(host: &SimHost, session: SessionId) -> Result<(), RequestError> {
-    host.node.release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), pending()).await
+    host.node
+        .sessions()
+        .release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), pending())
+        .await
 }
 
 /// Returns how many sessions hold the lock or wait for it.
 async fn count_claims(host: &SimHost) -> u64 {
-    let lock = host.node.inspect_lock(lock_name(), deadline()).await.expect("the cluster serves");
+    let lock = host.node.sessions().inspect_lock(lock_name(), deadline()).await.expect("the cluster serves");
     lock.holder_count + lock.waiter_count
 }
 
@@ -70,8 +73,8 @@ fn ephemeral(host: &SimHost, session: SessionId) -> Node {
 
 pub(super) async fn run(node: &Node, words: &[&str]) -> Result<RedisReply, RequestError> {
     let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
-    let call = node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid");
-    Ok(node.run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline()).await?.body.remove(0))
+    let call = node.commands().parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid");
+    Ok(node.keys().run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline()).await?.body.remove(0))
 }
 
 async fn count_existing(host: &SimHost, keys: &[&str]) -> RedisReply {
@@ -91,11 +94,11 @@ fn session_outlasts_a_loss_of_the_quorum_and_then_expires() {
         (0..3).for_each(|host| isolate(&fabric, 3, host));
         sleep(3 * TTL).await;
         fabric.heal_all();
-        hosts[0].node.inspect_session(id, deadline()).await.expect("no session ends in an outage");
+        hosts[0].node.sessions().inspect(id, deadline()).await.expect("no session ends in an outage");
         sleep(TTL / 2).await;
-        hosts[0].node.inspect_session(id, deadline()).await.expect("it has a whole TTL");
+        hosts[0].node.sessions().inspect(id, deadline()).await.expect("it has a whole TTL");
         sleep(2 * TTL).await;
-        assert!(is_refused(&hosts[0].node.inspect_session(id, deadline()).await, SessionError::NoSession));
+        assert!(is_refused(&hosts[0].node.sessions().inspect(id, deadline()).await, SessionError::NoSession));
     });
 }
 
@@ -108,17 +111,17 @@ fn transfers_of_leadership_do_not_renew_a_session_and_a_failover_does() {
         for _ in 0..6 {
             sleep(TTL / 4).await;
             let to = hosts[(leader_of(&hosts, shard) + 1) % 3].node.id();
-            hosts[0].node.transfer_leader(shard, to, deadline()).await.expect("it is caught up");
+            hosts[0].node.admin().transfer_leader(shard, to, deadline()).await.expect("it is caught up");
         }
-        assert!(is_refused(&hosts[0].node.inspect_session(id, deadline()).await, SessionError::NoSession));
+        assert!(is_refused(&hosts[0].node.sessions().inspect(id, deadline()).await, SessionError::NoSession));
 
         let leader = leader_of(&hosts, shard);
         let (other, id) = (&hosts[(leader + 1) % 3], open(&hosts[0], TTL).await);
         sleep(TTL - Duration::from_millis(200)).await;
         isolate(&fabric, 3, leader);
-        other.node.inspect_session(id, deadline()).await.expect("a failover is a pause");
+        other.node.sessions().inspect(id, deadline()).await.expect("a failover is a pause");
         sleep(TTL / 2).await;
-        other.node.inspect_session(id, deadline()).await.expect("it has a whole TTL");
+        other.node.sessions().inspect(id, deadline()).await.expect("it has a whole TTL");
     });
 }
 
@@ -163,11 +166,13 @@ fn requests_that_a_client_gave_up_at_a_node_that_was_cut_off_leave_later_grants_
             let (node, left) = (&hosts[cut_off].node, ready(WaitEnd::ClientLeft));
             let late = async {
                 if is_release {
-                    node.release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), left).await
+                    node.sessions()
+                        .release_lock(LockRelease { lock: lock_name(), session, token: None }, deadline(), left)
+                        .await
                 } else {
                     let request = LockRequest { lock: lock_name(), session, permits: 1, value: String::new() };
                     let wait = LockWait { wait_max: Duration::ZERO, timeout: PATIENCE };
-                    node.acquire_lock(request, wait, false, left).await.map(drop)
+                    node.sessions().acquire_lock(request, wait, false, left).await.map(drop)
                 }
             };
             let going_on = async {
@@ -196,7 +201,7 @@ fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
             for _ in 0..20 {
                 let item =
                     (Bytes::from("q/").try_into().expect("it is short"), Bytes::new().try_into().expect("it is short"));
-                host.node.put_sequential(item, None, deadline()).await.expect("the cluster serves");
+                host.node.keys().put_sequential(item, None, deadline()).await.expect("the cluster serves");
             }
             writers_left.set(writers_left.get() - 1);
         };
@@ -207,7 +212,7 @@ fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
                 let from = seen.last().map(|last| [&last[..], b"\0"].concat().into()).unwrap_or_default();
                 let (db, keys_max, bytes_max) = (Database::ZERO, 100, 1 << 20);
                 let scan = KeyScanRangeAndLimits { db, from, prefix, keys_max, bytes_max, with_values: true };
-                let page = host.node.list_keys(scan, ReadConsistency::Linearizable, &[], deadline()).await;
+                let page = host.node.keys().list_keys(scan, ReadConsistency::Linearizable, &[], deadline()).await;
                 seen.extend(page.expect("the cluster serves").keys.into_iter().map(|listed| listed.key));
                 if is_last {
                     return seen.len();
@@ -226,9 +231,10 @@ fn session_forgets_by_itself_the_keys_that_are_gone() {
         let keys = bootstrap(&hosts).await;
         let session = open(&hosts[0], Duration::from_secs(3_600)).await;
         for key in keys {
-            ephemeral(&hosts[0], session).write(put_command(key, 1), deadline()).await.expect("it is alive");
+            ephemeral(&hosts[0], session).keys().write(put_command(key, 1), deadline()).await.expect("it is alive");
         }
-        let count = async || hosts[2].node.inspect_session(session, deadline()).await.expect("it is alive").keys.len();
+        let count =
+            async || hosts[2].node.sessions().inspect(session, deadline()).await.expect("it is alive").keys.len();
         for left in (0..keys.len()).rev() {
             run(&hosts[1].node, &["DEL", keys[left]]).await.expect("the cluster serves");
             // The pause between two rounds of pruning depends on how long the first took.
@@ -260,7 +266,7 @@ fn waiters_at_any_node_are_served_in_order_across_a_failover() {
             let token = acquire_fence(host, session).await.token;
             let (its_turn, before) = turn.replace((number + 1, token));
             assert!(its_turn == number && before < token);
-            host.node.close_session(session, deadline()).await.expect("it is alive");
+            host.node.sessions().close(session, deadline()).await.expect("it is alive");
         };
         let fail_and_release = async {
             sleep(Duration::from_secs(1)).await;
@@ -285,9 +291,9 @@ async fn count_lost_updates(hosts: &[SimHost], key: &str, is_fenced: bool) -> us
             sleep(2 * TTL).await;
         }
         let node = if is_fenced { fenced(host, fence) } else { host.node.clone() };
-        let written = node.write(put_command(key, count + 1), deadline()).await;
+        let written = node.keys().write(put_command(key, count + 1), deadline()).await;
         assert_eq!(is_refused(&written, SessionError::Fenced), is_fenced && number == 0, "{written:?}");
-        assert_eq!(host.node.close_session(session, deadline()).await.is_ok(), number != 0);
+        assert_eq!(host.node.sessions().close(session, deadline()).await.is_ok(), number != 0);
         usize::from(written.is_ok())
     };
     let before: usize = read(&hosts[0]).await;
@@ -318,7 +324,7 @@ fn no_fenced_write_takes_effect_after_its_lock_is_released() {
             let node = fenced(&hosts[round % 3], acquire_fence(&hosts[0], session).await);
             let write = async {
                 sleep(Duration::from_millis(20)).await;
-                node.write(put_command(key, round), deadline()).await
+                node.keys().write(put_command(key, round), deadline()).await
             };
             let release_and_read = async {
                 sleep(Duration::from_millis(3 * round as u64)).await;
@@ -342,16 +348,21 @@ fn ephemeral_keys_vanish_together_and_with_their_locks_unless_they_were_overwrit
             let session = open(&hosts[0], TTL).await;
             let fence = acquire_fence(&hosts[0], session).await;
             for (host, key) in hosts.iter().cycle().zip(keys) {
-                ephemeral(host, session).write(put_command(key, 1), deadline()).await.expect("it is alive");
+                ephemeral(host, session).keys().write(put_command(key, 1), deadline()).await.expect("it is alive");
             }
-            hosts[1].node.write(put_command(keys[0], 2), deadline()).await.expect("the cluster serves");
+            hosts[1].node.keys().write(put_command(keys[0], 2), deadline()).await.expect("the cluster serves");
             if is_closed {
-                hosts[2].node.close_session(session, deadline()).await.expect("it is alive");
+                hosts[2].node.sessions().close(session, deadline()).await.expect("it is alive");
             }
             let opened = Instant::now();
             loop {
-                let holder =
-                    hosts[3].node.inspect_lock(lock_name(), deadline()).await.expect("it serves").first_token();
+                let holder = hosts[3]
+                    .node
+                    .sessions()
+                    .inspect_lock(lock_name(), deadline())
+                    .await
+                    .expect("it serves")
+                    .first_token();
                 let count = count_existing(&hosts[3], &keys).await;
                 if count == RedisReply::Integer(1) {
                     break;
@@ -360,7 +371,7 @@ fn ephemeral_keys_vanish_together_and_with_their_locks_unless_they_were_overwrit
                 assert!(opened.elapsed() < 2 * TTL);
                 sleep(Duration::from_millis(20)).await;
             }
-            let late = ephemeral(&hosts[0], session).write(put_command(keys[0], 3), deadline()).await;
+            let late = ephemeral(&hosts[0], session).keys().write(put_command(keys[0], 3), deadline()).await;
             assert!(is_refused(&late, SessionError::NoSession));
             assert_eq!(get_value(&hosts[0], keys[0]).await, Some("2".into()));
         }

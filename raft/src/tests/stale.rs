@@ -144,7 +144,7 @@ fn partitioned_replica_knows_its_staleness_without_earlier_stale_reads() {
                     bytes_max: 0,
                     with_values: false,
                 };
-                machine.node().list_keys(scan, consistency, &[], Instant::now() + PATIENCE).await
+                machine.node().keys().list_keys(scan, consistency, &[], Instant::now() + PATIENCE).await
             };
             let page = list(stale_consistency(None)).await.expect("it has a replica of each shard");
             assert_eq!(page.keys.len(), 1);
@@ -208,7 +208,7 @@ fn reported_staleness_is_never_exceeded() {
                 while Instant::now() < end {
                     let max_ms = [None, Some(100), Some(800)][responses % 3];
                     let deadline = Instant::now() + Duration::from_millis(300);
-                    if let Ok(read) = machine.node().get(test_key(), stale_consistency(max_ms), deadline).await {
+                    if let Ok(read) = machine.node().keys().get(test_key(), stale_consistency(max_ms), deadline).await {
                         let age = reported_staleness(&read.guarantee);
                         let due = acknowledged.revision_before(Instant::now() - age);
                         assert!(due <= read.header.applied, "seed {seed}: {due} is due in {read:?}");

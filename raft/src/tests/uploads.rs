@@ -16,7 +16,7 @@ fn large_put(name: &'static str, bytes: usize) -> WriteRequest {
 
 async fn bootstrap_upgraded(hosts: &[SimHost]) -> (usize, usize) {
     let roles = bootstrap_one_shard(hosts).await;
-    while hosts.iter().any(|host| host.node.request_limits() == limits::RequestLimits::V0_2) {
+    while hosts.iter().any(|host| host.node.commands().request_limits() == limits::RequestLimits::V0_2) {
         sleep(Duration::from_millis(10)).await;
     }
     roles
@@ -39,7 +39,7 @@ fn small_writes_pass_a_large_one_that_outlives_its_leader() {
             assert_eq!(get_value(&hosts[leader], "large").await, None, "a part is visible");
             hosts.remove(leader).crash().await;
         };
-        let (written, ()) = join(node.write(large_put("large", 5 * MIB), deadline), meanwhile).await;
+        let (written, ()) = join(node.keys().write(large_put("large", 5 * MIB), deadline), meanwhile).await;
         written.expect("the next leader takes the rest");
         for host in &hosts {
             assert_eq!(run_command(host, "STRLEN large").await, RedisReply::Integer(5 << 20));
@@ -56,7 +56,7 @@ fn a_large_write_that_is_refused_leaves_nothing_staged() {
         }
         let (leader, follower) = bootstrap_upgraded(&hosts).await;
         let write =
-            async |bytes| hosts[follower].node.write(large_put("large", bytes), Instant::now() + PATIENCE).await;
+            async |bytes| hosts[follower].node.keys().write(large_put("large", bytes), Instant::now() + PATIENCE).await;
         let refused = write(3 * MIB).await;
         assert!(matches!(refused, Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. }))), "{refused:?}");
         assert!(!has_uploads(&hosts[leader]));

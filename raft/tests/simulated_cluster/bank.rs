@@ -133,7 +133,7 @@ impl BankClient {
         let begin = self.history.record_event(format_args!("teller {} asks {command:?}", self.number));
         let deadline = Instant::now() + timeout;
         let machine = &self.machines[process.machine];
-        let asking = process.freezer.clone().run(process.node.write(command, deadline));
+        let asking = process.freezer.clone().run(process.node.keys().write(command, deadline));
         let outcome = tokio::select! {
             biased;
             () = machine.wait_for_exit(process.number) => BankOutcome::Unknown,

@@ -164,7 +164,7 @@ impl SimClient {
         let command = match ask {
             SimRequest::Read { freshness } => {
                 let node = to.node.with_forwarding(to_route(freshness));
-                return match node.get(key, to_consistency(freshness), deadline).await {
+                return match node.keys().get(key, to_consistency(freshness), deadline).await {
                     Ok(response) => read_outcome(&response),
                     Err(error) => error_outcome(&error),
                 };
@@ -175,7 +175,7 @@ impl SimClient {
             }
             SimRequest::Delete { condition } => WriteRequest::single(KeyCommand::Delete(key), to_predicate(condition)),
         };
-        match to.node.write(command, deadline).await {
+        match to.node.keys().write(command, deadline).await {
             Ok(response) => write_outcome(&response.body, &response.header),
             Err(error) => error_outcome(&error),
         }

@@ -166,7 +166,7 @@ impl SimCluster {
 
     /// Returns the cluster that a machine belongs to, if there is one and it can tell.
     fn cluster_id_of(&self, machine: &SimMachine) -> Option<ClusterId> {
-        Some(machine.node()?.status().member?.0)
+        Some(machine.node()?.status().cluster().member?.0)
     }
 
     /// Checks that there is one cluster, and all belong to it.
@@ -186,7 +186,7 @@ impl SimCluster {
         let process = machine.process().ok_or("nothing runs there")?;
         let nodes = (0..self.founders).map(peer_address).collect();
         let request = BootstrapRequest { nodes, shards: self.shards, replicas: REPLICAS };
-        let asking = async { process.node.init_cluster(request, Instant::now() + patience).await };
+        let asking = async { process.node.admin().init_cluster(request, Instant::now() + patience).await };
         let response = timeout(patience, process.freezer.clone().run(asking)).await;
         let response = response.map_err(|_late| "no answer")?.map_err(|error| error.to_string())?;
         let known = *self.founded.lock().get_or_insert(response.cluster);
@@ -205,7 +205,7 @@ impl SimCluster {
             let node = self.machines[0].node();
             let deadline = Instant::now() + Duration::from_secs(5);
             let Some(node) = node else { return self.report_violation("nothing runs there".into()) };
-            match node.set_eviction_policy(EvictionPolicy::VolatileLru, deadline).await {
+            match node.settings().set_eviction_policy(EvictionPolicy::VolatileLru, deadline).await {
                 Ok(_) => return,
                 Err(error) => self.add_note(&format!("the policy is not set yet: {error}")),
             }
@@ -243,7 +243,7 @@ impl SimCluster {
         self.track_log_time(now_ms);
         for machine in self.machines.iter() {
             self.compare_hashes(machine).await;
-            let removed = machine.node().map(|node| node.removed_key_counts());
+            let removed = machine.node().map(|node| node.status().removed_key_counts());
             self.evicted.fetch_max(removed.map_or(0, |it| it.evicted), Ordering::Relaxed);
         }
     }
@@ -251,7 +251,7 @@ impl SimCluster {
     fn track_log_time(&self, now_ms: u64) {
         let mut timekeeping = self.timekeeping.lock();
         for node in self.machines.iter().filter_map(SimMachine::node) {
-            for LocalShardStatus { shard, voters, .. } in node.status().shards {
+            for LocalShardStatus { shard, voters, .. } in node.status().cluster().shards {
                 if !voters.is_empty() {
                     let members = voters.iter().map(|&node| machine_of_node(node)).collect();
                     let new = || LogTimeTracker::new(members, now_ms);
@@ -269,8 +269,9 @@ impl SimCluster {
     pub(crate) async fn compare_hashes(&self, machine: &SimMachine) -> BTreeMap<ShardId, LogPosition> {
         let mut positions = BTreeMap::new();
         let Some(node) = machine.node() else { return positions };
-        for LocalShardStatus { shard, .. } in node.status().shards {
-            let Some(ReplicaStateHash { applied: Some(position), hash, .. }) = node.state_hash(shard).await else {
+        for LocalShardStatus { shard, .. } in node.status().cluster().shards {
+            let Some(ReplicaStateHash { applied: Some(position), hash, .. }) = node.admin().state_hash(shard).await
+            else {
                 continue;
             };
             let known = *self.hashes.lock().entry((shard, position)).or_insert(hash);
@@ -296,7 +297,7 @@ impl SimCluster {
                 }
             });
             if served.await.is_err() {
-                let status = machine.node().map(|node| node.status().shards);
+                let status = machine.node().map(|node| node.status().cluster().shards);
                 self.report_violation(format!("m{} does not serve again: {status:?}", index + 1));
             }
         }
@@ -358,7 +359,7 @@ impl SimCluster {
             }
             // Those of now: a replica that was lost during bootstrap is replaced afterwards.
             let nodes = self.machines.iter().filter_map(SimMachine::node);
-            let statuses: Vec<_> = nodes.flat_map(|node| node.status().shards).collect();
+            let statuses: Vec<_> = nodes.flat_map(|node| node.status().cluster().shards).collect();
             let members = |shard: &ShardId| {
                 statuses.iter().filter(|it| it.shard == *shard).map(|it| it.voters.len()).max().unwrap_or(0)
             };

@@ -33,7 +33,7 @@ impl SimCluster {
     /// Returns what each process on a machine says of a shard that it has a replica of.
     fn shard_statuses(&self, shard: ShardId) -> impl Iterator<Item = (usize, LocalShardStatus)> {
         let here = move |machine: &SimMachine| {
-            let shards = machine.node()?.status().shards;
+            let shards = machine.node()?.status().cluster().shards;
             Some((machine.index, shards.into_iter().find(|status| status.shard == shard)?))
         };
         self.machines.iter().filter_map(here)
@@ -69,7 +69,7 @@ impl SimCluster {
         self.add_note(&format!("an operator asks m{} that m{} lead {shard}", asked + 1, to + 1));
         self.chosen.lock().insert(shard, node_on_machine(to));
         let deadline = Instant::now() + TRANSFER_PATIENCE;
-        let asking = async { process.node.transfer_leader(shard, node_on_machine(to), deadline).await };
+        let asking = async { process.node.admin().transfer_leader(shard, node_on_machine(to), deadline).await };
         let response = timeout(2 * TRANSFER_PATIENCE, process.freezer.clone().run(asking)).await;
         self.add_note(&format!("the operator has {response:?}"));
     }
@@ -108,7 +108,7 @@ impl SimCluster {
     fn current_leaders(&self) -> BTreeMap<ShardId, TermAndLeader> {
         let mut leading = BTreeMap::new();
         for node in self.machines.iter().filter_map(SimMachine::node) {
-            for LocalShardStatus { shard, term, leader, .. } in node.status().shards {
+            for LocalShardStatus { shard, term, leader, .. } in node.status().cluster().shards {
                 let Some(leader) = leader else { continue };
                 let newest = leading.entry(shard).or_insert((term, leader));
                 *newest = (*newest).max((term, leader));

@@ -215,11 +215,11 @@ impl SimLedger {
         };
         let parse = |words: Vec<&str>| {
             let args = words[1..].iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-            node.parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
+            node.commands().parse_call(Database::ZERO, words[0].as_bytes(), args).expect("it is valid")
         };
         if let LedgerRequest::ReadAll(RequestForm::Pipeline) = request {
             let mut gets = self.keys.iter().map(|key| parse(vec!["GET", key])).collect();
-            let values = node.run_calls(&mut gets, ReadConsistency::Linearizable, deadline).await?.body;
+            let values = node.keys().run_calls(&mut gets, ReadConsistency::Linearizable, deadline).await?.body;
             // Only a round that answers them all has read them at one instant.
             if values.len() == self.keys.len() {
                 return Ok(RedisReply::List(values));
@@ -232,9 +232,13 @@ impl SimLedger {
             lines.iter().map(|line| parse(line.split(' ').collect())).collect()
         };
         let mut replies = if matches!(form, RequestForm::Transaction) {
-            node.exec_transaction(Vec::new(), calls, deadline).await?.into_call_replies().expect("nothing is watched")
+            node.keys()
+                .exec_transaction(Vec::new(), calls, deadline)
+                .await?
+                .into_call_replies()
+                .expect("nothing is watched")
         } else {
-            node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body
+            node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body
         };
         Ok(replies.pop().expect("each command has a reply"))
     }

@@ -79,7 +79,7 @@ async fn simulate(seed: u64) -> MembershipRunResult {
 fn member_nodes(cluster: &SimCluster) -> Vec<(&SimMachine, Node)> {
     let member = |machine| {
         let node = SimMachine::node(machine)?;
-        node.status().member.is_some().then_some((machine, node))
+        node.status().cluster().member.is_some().then_some((machine, node))
     };
     cluster.machines.iter().filter_map(member).collect()
 }
@@ -93,16 +93,18 @@ async fn wait_for_quiescence(seed: u64, cluster: &Arc<SimCluster>) {
             faults.recycle_removed_machines().await;
             let members = member_nodes(cluster);
             if let Some((_, node)) = members.first() {
-                for status in node.status().nodes {
+                for status in node.status().cluster().nodes {
                     let undrain = MembershipChangeRequest::Undrain { node: status.node };
                     // Most are not drained.
-                    drop(node.begin_membership_change(&undrain, "", None, Instant::now() + LOOK_INTERVAL).await);
+                    drop(
+                        node.admin().begin_membership_change(&undrain, "", None, Instant::now() + LOOK_INTERVAL).await,
+                    );
                 }
             }
             let rests = |(_, node): &(&SimMachine, Node)| {
-                node.membership_operations().iter().all(|it| it.record.ended.is_some())
-                    && node.pending_placement_changes().is_empty()
-                    && node.why_not_ready().is_none()
+                node.admin().membership_operations().iter().all(|it| it.record.ended.is_some())
+                    && node.admin().pending_placement_changes().is_empty()
+                    && node.status().why_not_ready().is_none()
             };
             if !members.is_empty() && members.iter().all(rests) && are_replicas_equal(cluster).await {
                 return;
@@ -112,9 +114,9 @@ async fn wait_for_quiescence(seed: u64, cluster: &Arc<SimCluster>) {
     });
     if resting.await.is_err() {
         let say = |(machine, node): &(&SimMachine, Node)| {
-            let running = node.membership_operations().into_iter().filter(|it| it.record.ended.is_none());
+            let running = node.admin().membership_operations().into_iter().filter(|it| it.record.ended.is_none());
             let running: Vec<_> = running.collect();
-            let (shards, unready) = (node.status().shards, node.why_not_ready());
+            let (shards, unready) = (node.status().cluster().shards, node.status().why_not_ready());
             format!("m{}: {unready:?} {running:#?} {shards:?}", machine.index + 1)
         };
         let said: Vec<_> = member_nodes(cluster).iter().map(say).collect();
@@ -140,7 +142,7 @@ async fn are_replicas_equal(cluster: &SimCluster) -> bool {
 
 fn count_membership_changes(cluster: &SimCluster) -> u32 {
     let members = member_nodes(cluster);
-    let operations = members.first().map(|(_, node)| node.membership_operations()).unwrap_or_default();
+    let operations = members.first().map(|(_, node)| node.admin().membership_operations()).unwrap_or_default();
     operations.iter().map(|it| it.record.changes_made).sum()
 }
 

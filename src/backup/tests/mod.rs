@@ -115,7 +115,7 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
         wait_until(&node, taken_at_ms).await;
         restore(connection, &backup).await;
         assert_has_keys_of(connection, &node, &backup).await;
-        assert_eq!(node.libraries().by_name.len(), 1);
+        assert_eq!(node.settings().libraries().by_name.len(), 1);
     });
     run_test_without_token(2, async |connection, node| {
         wait_until(&node, taken_at_ms).await;
@@ -188,8 +188,8 @@ fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
     run_test_without_token(1, async |connection, node| {
         let (name, prefix, policy) = ("cart".to_owned(), "cart:".to_owned(), Some(EvictionPolicy::AllKeysLru));
         let cart = NamespaceConfig { name, prefix, quota_bytes: Some(2 << 20), policy, ..NamespaceConfig::default() };
-        node.edit_namespaces(|table| table.set(cart.clone()), deadline()).await.unwrap().unwrap();
-        node.set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await.unwrap();
+        node.settings().edit_namespaces(|table| table.set(cart.clone()), deadline()).await.unwrap().unwrap();
+        node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await.unwrap();
         post(connection, "/v1/command", json!(["SETRANGE", "cart:1", 3 << 19, "x"])).await;
         let mut surveyed = survey(&mut &request(connection, "GET /v1/backup", "").await[..], LogTime(0)).unwrap();
         let refused = Err("n1, whose memory_max is 1.4MiB, gets 1.5MiB: 1.5MiB in s1");

@@ -104,17 +104,17 @@ struct Drawing<'a> {
 }
 
 pub(super) async fn run(node: &Node, seed: u64) {
-    let (name, library) = node.parse_library(LIBRARY.into()).await.unwrap();
+    let (name, library) = node.settings().parse_library(LIBRARY.into()).await.unwrap();
     let load = |all: &mut steadfast_state::entry::library::FunctionLibraries| {
         all.by_name.insert(name.clone(), library.clone());
         Ok(())
     };
-    node.edit_libraries(load, deadline()).await.unwrap().unwrap();
+    node.settings().edit_libraries(load, deadline()).await.unwrap().unwrap();
     let mut drawing = Drawing {
         node,
         random: StdRng::seed_from_u64(seed),
         replies: Vec::new(),
-        script_hash: node.load_script(&SCRIPT.into()).await.unwrap(),
+        script_hash: node.commands().load_script(&SCRIPT.into()).await.unwrap(),
         db: Database::ZERO,
         keys: Default::default(),
         first_keys_revision: 0,
@@ -190,8 +190,11 @@ impl Drawing<'_> {
         if let Some(RedisReply::Bytes(digest)) = self.write(calls).await.pop() {
             self.first_keys_digest = digest;
         }
-        let watched =
-            self.node.read_unchanged_condition(Key::new(self.db, self.keys[0].clone()).unwrap(), deadline()).await;
+        let watched = self
+            .node
+            .keys()
+            .read_unchanged_condition(Key::new(self.db, self.keys[0].clone()).unwrap(), deadline())
+            .await;
         let Predicate::Unchanged { revision, .. } = watched.unwrap().predicate else {
             unreachable!("it was asked for")
         };
@@ -228,7 +231,7 @@ impl Drawing<'_> {
             let options = Vec::from_iter(words.iter().copied().filter(|it| is_keyword(it)).chain([""]));
             is_wanted(&options).then_some(())?;
             let args = words.iter().map(|word| self.draw_argument(word)).collect();
-            Some((self.node.parse_call(self.db, operation.name.as_bytes(), args).ok()?, options))
+            Some((self.node.commands().parse_call(self.db, operation.name.as_bytes(), args).ok()?, options))
         })
     }
 
@@ -261,18 +264,18 @@ impl Drawing<'_> {
 
     fn call(&self, words: &[&str]) -> RedisCall {
         let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
-        self.node.parse_call(self.db, words[0].as_bytes(), args).unwrap()
+        self.node.commands().parse_call(self.db, words[0].as_bytes(), args).unwrap()
     }
 
     fn call_for_key(&self, command: &'static str, key: &Bytes) -> RedisCall {
         let (name, args) = command.split_once(' ').unwrap();
         let args = args.split(' ').map(|arg| if arg == "_" { key.clone() } else { arg.into() });
-        self.node.parse_call(self.db, name.as_bytes(), args.collect()).unwrap()
+        self.node.commands().parse_call(self.db, name.as_bytes(), args.collect()).unwrap()
     }
 
     async fn write(&self, calls: Vec<RedisCall>) -> Vec<RedisReply> {
         let batch = WriteRequest::batch(Vec::new(), calls, BatchExecutionContext::default());
-        Box::pin(self.node.write(batch, deadline())).await.unwrap().body.into_call_replies().unwrap()
+        Box::pin(self.node.keys().write(batch, deadline())).await.unwrap().body.into_call_replies().unwrap()
     }
 }
 

@@ -97,9 +97,9 @@ pub(in crate::http) async fn stream_export(
     let HttpSharedState { node, capacity, .. } = app;
     let cluster = node.cluster_id().unwrap_or_default();
     let params = parse_export_request(request.uri(), request.headers(), cluster)?;
-    let (at_ms, is_partial) = (node.wall_ms(), !node.may_read_all(params.db, &params.prefix));
+    let (at_ms, is_partial) = (node.wall_ms(), !node.keys().may_read_all(params.db, &params.prefix));
     let from = params.start.clone().resolve(node, params.consistency, Instant::now() + params.timeout).await;
-    let from = from.map_err(|error| list::list_error_to_problem(&error, &node.status()))?;
+    let from = from.map_err(|error| list::list_error_to_problem(&error, &node.status().cluster()))?;
     let mut export = ExportStream {
         node: node.clone(),
         draining: caller.stopping.clone(),
@@ -113,7 +113,8 @@ pub(in crate::http) async fn stream_export(
         large_collection: None,
         ended: false,
     };
-    let keys = export.read_page().await.map_err(|error| list::list_error_to_problem(&error, &node.status()))?;
+    let keys =
+        export.read_page().await.map_err(|error| list::list_error_to_problem(&error, &node.status().cluster()))?;
     let staleness_ms = export.staleness_ms;
     let mut first = export.manifest_line(at_ms);
     first.extend_from_slice(&keys);
@@ -201,14 +202,14 @@ impl ExportStream {
             with_values: true,
         };
         let (consistency, deadline) = (self.params.consistency, Instant::now() + self.params.timeout);
-        let page = self.node.list_keys(scan, consistency, &self.page_headers, deadline).await?;
+        let page = self.node.keys().list_keys(scan, consistency, &self.page_headers, deadline).await?;
         if self.page_headers.is_empty() {
             self.staleness_ms = page.staleness.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         }
         self.page_headers = page.headers;
         let mut out = Vec::new();
         // The remaining TTL is relative to now.
-        let (now_ms, shard_of) = (self.node.wall_ms(), self.node.slot_to_shard_fn());
+        let (now_ms, shard_of) = (self.node.wall_ms(), self.node.commands().slot_to_shard_fn());
         let mut upto = page.covered_up_to;
         let mut keys = page.keys.into_iter().peekable();
         while let Some(listed) = keys.next() {
@@ -261,7 +262,7 @@ impl ExportStream {
     /// Appends a line, with the deadlines of its fields by the wall clock.
     fn push_items(&self, key: &[u8], mut line: Line, out: &mut Vec<u8>) {
         if let Some(deadlines) = &mut line.fields_expire_at_ms {
-            let lead_ms = self.node.log_time_lead_ms(key);
+            let lead_ms = self.node.keys().log_time_lead_ms(key);
             deadlines.iter_mut().for_each(|it| *it = items::shift_field_deadline(*it, -lead_ms));
         }
         line.push_to(out);
@@ -274,7 +275,7 @@ impl ExportStream {
             return self.append_cursor_line(out);
         }
         if let Some(next) =
-            self.node.next_readable_db(self.db, &self.params.prefix).filter(|_| self.params.db.is_none())
+            self.node.keys().next_readable_db(self.db, &self.params.prefix).filter(|_| self.params.db.is_none())
         {
             (self.db, self.from) = (next, Bytes::new());
         } else {

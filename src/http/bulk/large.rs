@@ -15,7 +15,7 @@ use steadfast_raft::node::api::{
     CollectionItemPage, ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType,
 };
 use steadfast_raft::service::Node;
-use steadfast_raft::service::views::{CollectionSnapshotHandle, CollectionViewError};
+use steadfast_raft::service::keys::views::{CollectionSnapshotHandle, CollectionViewError};
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl CollectionExport {
         }
         match &mut self.source {
             CollectionExportReadMode::Unopened(seen) => {
-                let shard = node.slot_to_shard_fn()(Slot::for_key_bytes(&self.listed.key));
+                let shard = node.commands().slot_to_shard_fn()(Slot::for_key_bytes(&self.listed.key));
                 let seen = seen.iter().find(|facts| Some(facts.shard) == shard);
                 let seen = seen.expect("a page covers every shard").clone();
                 Ok((None, self.open_source(node, &seen, deadline).await?))
@@ -121,7 +121,7 @@ impl CollectionExport {
         deadline: Instant,
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
         let key = Key::new(self.db, self.listed.key.clone()).expect("it is stored");
-        let found = node.get(key, consistency, deadline).await?.body;
+        let found = node.keys().get(key, consistency, deadline).await?.body;
         let Some((found, value)) = found.as_ref().and_then(|found| Some((found, found.string_value()?))) else {
             return Ok((None, CollectionExportStep::Reread));
         };
@@ -137,7 +137,7 @@ impl CollectionExport {
         deadline: Instant,
     ) -> Result<CollectionExportStep, CollectionViewError> {
         let key = Key::new(self.db, self.listed.key.clone()).expect("it is stored");
-        match node.open_collection_view(key, seen, deadline).await {
+        match node.keys().open_collection_view(key, seen, deadline).await {
             Ok(Some(view)) => {
                 let first =
                     with_expiry(self.first.clone(), view.expires_in(), node.wall_ms(), self.first.expires_at_ms);
@@ -165,8 +165,8 @@ impl CollectionExport {
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
         let ListedKey { key, kind: listed_kind, .. } = &self.listed;
         let words = vec![key.clone(), cursor.cursor.to_string().into(), ITEMS_PER_CALL.into()];
-        let call = node.parse_call(self.db, b"ITEMS", words).expect("these words are its own");
-        let response = node.run_calls(&mut vec![call], consistency, deadline).await?;
+        let call = node.commands().parse_call(self.db, b"ITEMS", words).expect("these words are its own");
+        let response = node.keys().run_calls(&mut vec![call], consistency, deadline).await?;
         let output = response.body.into_iter().next();
         let Some(RedisReply::List(parts)) = output else { return Ok((None, CollectionExportStep::Reread)) };
         let [

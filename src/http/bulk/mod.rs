@@ -37,7 +37,7 @@ pub(super) async fn handle_import(
     request: Request,
 ) -> HttpHandlerResult {
     let windows = Arc::clone(&app.capacity.import_windows);
-    let _running = app.node.track_running_import();
+    let _running = app.node.status().track_running_import();
     let imported = import::run_import(&app.node, caller.stopping.clone(), windows, request).await;
     Ok(imported.unwrap_or_else(|stopped| {
         let mut response = problem::problem_response(&stopped.problem);

@@ -17,7 +17,7 @@ const CLIENTS_MAX: usize = 1_000;
 
 pub(in crate::http) async fn show_activity(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
     let after_ms = QueryParams::parse(uri, &[QueryParam::AfterMs, QueryParam::Node])?.number(QueryParam::AfterMs)?;
-    let (now_ms, elections) = (app.node.wall_ms(), app.node.recent_elections());
+    let (now_ms, elections) = (app.node.wall_ms(), app.node.status().recent_elections());
     let latest = elections[elections.len().saturating_sub(ELECTIONS_MAX)..].iter().map(|(at, shard, term)| Election {
         at_ms: now_ms.saturating_sub(to_millis(at.elapsed())),
         shard: shard.0,
@@ -35,7 +35,7 @@ pub(in crate::http) async fn show_activity(app: &HttpSharedState, uri: &Uri) -> 
 }
 
 fn probe_view(node: &Node) -> ProbeView {
-    let stats = node.probe_stats();
+    let stats = node.status().probe_stats();
     let (enabled, stats) = (stats.is_some(), stats.unwrap_or_default());
     ProbeView {
         enabled,

@@ -15,8 +15,8 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{Decode, limits};
 use steadfast_raft::node::NodeTuning;
-use steadfast_raft::service::backup::BackupStream;
-use steadfast_raft::service::restore::{ClusterSettings, RestoreError, RestoreStart};
+use steadfast_raft::service::admin::backup::BackupStream;
+use steadfast_raft::service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
 use steadfast_state::entry::meta::RestoreFence;
 
 use super::{setting, view};
@@ -36,8 +36,9 @@ pub(in crate::http) async fn stream_backup(
     request: Request,
 ) -> HttpHandlerResult {
     let deadline = setting::parse_deadline(app, request.uri())?;
-    let backup = app.node.begin_backup(deadline).await;
-    let backup = backup.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status()))?;
+    let backup = app.node.admin().begin_backup(deadline).await;
+    let backup =
+        backup.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status().cluster()))?;
     let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {
         let chunk = backup.next_chunk().await.inspect_err(|error| tracing::warn!(%error, "a backup was interrupted"));
         chunk.map(|chunk| chunk.map(|chunk| (chunk, backup)))
@@ -54,7 +55,7 @@ pub(in crate::http) async fn record_backup(
     request: Request,
 ) -> HttpHandlerResult {
     let (StoredBackup { taken_at_ms }, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
-    let recorded = app.node.record_backup(LogTime(taken_at_ms), deadline).await;
+    let recorded = app.node.admin().record_backup(LogTime(taken_at_ms), deadline).await;
     no_content(app, recorded.map_err(RestoreError::Request))
 }
 
@@ -68,7 +69,7 @@ pub(in crate::http) async fn begin_restore(
     let (revision, holder) = (parse_revision(revision)?, RestoreFence::UNNAMED_HOLDER);
     check_settings(needs, app.node.tuning())?;
     let start = RestoreStart { backup, revision, holder, is_renewal: false };
-    no_content(app, Box::pin(app.node.start_unnamed_restore(start, bytes, deadline)).await)
+    no_content(app, Box::pin(app.node.admin().start_unnamed_restore(start, bytes, deadline)).await)
 }
 
 pub(in crate::http) async fn check_restore(
@@ -78,12 +79,13 @@ pub(in crate::http) async fn check_restore(
 ) -> HttpHandlerResult {
     let (CheckRestoreRequest { backup, needs }, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
     check_settings(needs, app.node.tuning())?;
-    let obstacle = match app.node.check_restore(backup, deadline).await {
+    let obstacle = match app.node.admin().check_restore(backup, deadline).await {
         Err(error @ RestoreError::Request(_)) => return Err(to_problem(app, &error)),
         checked => checked.err().map(|refusal| refusal.to_string()),
     };
-    let memory_limits = app.node.memory_limits_of_nodes().into_iter().map(|(node, bytes)| (node.0, bytes)).collect();
-    let routing = view::routing_to_wire(&app.node.routing_info());
+    let memory_limits =
+        app.node.admin().memory_limits_of_nodes().into_iter().map(|(node, bytes)| (node.0, bytes)).collect();
+    let routing = view::routing_to_wire(&app.node.status().routing_info());
     Ok(json_response(StatusCode::OK, &RestoreTarget { obstacle, routing, memory_limits }))
 }
 
@@ -95,7 +97,8 @@ pub(in crate::http) async fn start_restore(
     let (StartRestoreRequest { backup, revision, holder, is_renewal }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
     let start = RestoreStart { backup, revision: parse_revision(revision)?, holder: holder.get(), is_renewal };
-    let attempt = Box::pin(app.node.start_restore(start, deadline)).await.map_err(|error| to_problem(app, &error))?;
+    let attempt =
+        Box::pin(app.node.admin().start_restore(start, deadline)).await.map_err(|error| to_problem(app, &error))?;
     Ok(json_response(StatusCode::OK, &StartedRestore { attempt }))
 }
 
@@ -106,7 +109,7 @@ pub(in crate::http) async fn abandon_restore(
 ) -> HttpHandlerResult {
     let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
     let abandoned =
-        Box::pin(app.node.abandon_restore(deadline)).await.map_err(|error| to_problem(app, &error.into()))?;
+        Box::pin(app.node.admin().abandon_restore(deadline)).await.map_err(|error| to_problem(app, &error.into()))?;
     Ok(json_response(StatusCode::OK, &AbandonedRestore { abandoned }))
 }
 
@@ -147,7 +150,10 @@ pub(in crate::http) async fn finish_restore(
 ) -> HttpHandlerResult {
     let (FinishRestoreRequest { backup, settings64, attempt }, deadline) =
         setting::read_json_request_up_to(app, request, EXAMPLE, SETTINGS_BYTES_MAX).await?;
-    no_content(app, Box::pin(app.node.finish_restore(backup, attempt, &parse_settings(&settings64)?, deadline)).await)
+    no_content(
+        app,
+        Box::pin(app.node.admin().finish_restore(backup, attempt, &parse_settings(&settings64)?, deadline)).await,
+    )
 }
 
 fn parse_settings(settings64: &str) -> Result<ClusterSettings, Box<Problem>> {
@@ -162,7 +168,7 @@ fn no_content(app: &HttpSharedState, result: Result<(), RestoreError>) -> HttpHa
 
 fn to_problem(app: &HttpSharedState, error: &RestoreError) -> Box<Problem> {
     if let RestoreError::Request(error) = error {
-        return request_error_to_problem(error, ReadOrWrite::Write, &app.node.status());
+        return request_error_to_problem(error, ReadOrWrite::Write, &app.node.status().cluster());
     }
     if let RestoreError::OtherBackup(_) = error {
         let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with `redis-cli FLUSHALL`";

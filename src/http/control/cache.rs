@@ -25,14 +25,14 @@ const KEYS_DEFAULT: usize = 20;
 pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
     QueryParams::parse(uri, &[QueryParam::Node])?;
     let node = &app.node;
-    let counts = node.cache_stats();
-    let namespaces = node.namespace_counts().into_iter().map(|(name, counts)| {
+    let counts = node.status().cache_stats();
+    let namespaces = node.status().namespace_counts().into_iter().map(|(name, counts)| {
         let NamespaceCacheStats { hits, misses, keys, bytes, evicted } = counts;
         (name, NamespaceStats { hits, misses, keys, bytes, evicted })
     });
     let view = CacheView {
-        policy: node.eviction_policy().name().to_owned(),
-        memory_bytes: node.status().shards.iter().map(|shard| shard.bytes).sum(),
+        policy: node.settings().eviction_policy().name().to_owned(),
+        memory_bytes: node.status().cluster().shards.iter().map(|shard| shard.bytes).sum(),
         memory_bytes_max: node.memory_bytes_max(),
         keys: counts.keys,
         bytes: counts.bytes,
@@ -47,7 +47,7 @@ pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri
 
 pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
     let (rank, count) = parse_top_keys_query(uri)?;
-    let top = app.node.top_keys(rank, count).await;
+    let top = app.node.status().top_keys(rank, count).await;
     let key = |it: &steadfast_raft::cluster::status::cache::RankedKey| {
         let (key, key64) = text_or_base64(it.key.as_bytes());
         TopKey { key, key64, db: it.key.db().number(), bytes: it.bytes, uses: it.uses }
@@ -77,7 +77,7 @@ const EXAMPLE: &str = "send {\"policy\": \"allkeys-lfu\"} as application/json";
 
 /// Shows the policy, as this node knows it.
 pub(in crate::http) fn handle_get_eviction(app: &HttpSharedState) -> HttpHandlerResult {
-    Ok(policy_response(app.node.eviction_policy()))
+    Ok(policy_response(app.node.settings().eviction_policy()))
 }
 
 pub(in crate::http) async fn handle_set_eviction(
@@ -87,8 +87,8 @@ pub(in crate::http) async fn handle_set_eviction(
 ) -> HttpHandlerResult {
     let (asked, deadline): (Eviction, _) = setting::read_json_request(app, request, EXAMPLE).await?;
     let policy = parse_policy(&asked.policy)?;
-    let set = app.node.set_eviction_policy(policy, deadline).await;
-    set.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status()))?;
+    let set = app.node.settings().set_eviction_policy(policy, deadline).await;
+    set.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster()))?;
     Ok(auth::with_audit_detail(policy_response(policy), policy.to_string()))
 }
 

@@ -41,7 +41,8 @@ pub(in crate::http) async fn bootstrap_cluster(
     let deadline = started + query.timeout(TIMEOUT_DEFAULT)?;
     body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let asked = parse_init_request(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
-    let response = app.node.init_cluster(asked, deadline).await.map_err(|error| init_error_to_problem(&error))?;
+    let response =
+        app.node.admin().init_cluster(asked, deadline).await.map_err(|error| init_error_to_problem(&error))?;
     let status = if response.created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(json_response(status, &view::init_result_to_wire(&response)))
 }

@@ -28,16 +28,16 @@ pub(in crate::http) async fn handle_load_library(
         setting::read_json_request_up_to(app, request, EXAMPLE, BODY_BYTES_MAX).await?;
     let refuse = |why: Failure| ErrorCode::BadCommand.with_hint(why.to_string(), EXAMPLE);
     let code = code.to_bytes().ok_or_else(|| refuse("the code is not a string".into()))?;
-    let (name, library) = app.node.parse_library(code.into()).await.map_err(refuse)?;
+    let (name, library) = app.node.settings().parse_library(code.into()).await.map_err(refuse)?;
     let stored = AtomicBool::new(false);
     let add = |all: &mut FunctionLibraries| {
         let keeps = if_absent && all.by_name.contains_key(&name);
         stored.store(!keeps, Relaxed);
         if keeps { Ok(()) } else { all.add(&name, &library, true) }
     };
-    let edited = app.node.edit_libraries(add, deadline).await;
+    let edited = app.node.settings().edit_libraries(add, deadline).await;
     edited
-        .map_err(|error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status()))?
+        .map_err(|error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster()))?
         .map_err(refuse)?;
     let answer = LibraryAnswer { name, stored: stored.into_inner() };
     Ok(with_audit_detail(json_response(StatusCode::OK, &answer), answer.name))

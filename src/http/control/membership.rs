@@ -1,8 +1,8 @@
 //! Membership changes: add, remove, replace and drain nodes.
 //!
 //! ```text
-//!   request -> dry_run=true   Node::plan    200 the plan; nothing was started
-//!              otherwise      Node::begin   202 the operation, which runs asynchronously
+//!   request -> dry_run=true   plan     200 the plan; nothing was started
+//!              otherwise      begin    202 the operation, which runs asynchronously
 //!                                           200 already in effect, and by which operation
 //! ```
 //!
@@ -57,7 +57,7 @@ struct MembershipRequestOptions {
 
 pub(in crate::http) fn handle_list_operations(app: &HttpSharedState) -> HttpHandlerResult {
     require_node_in_cluster(&app.node)?;
-    let operations = app.node.membership_operations().iter().map(operation_to_wire).collect();
+    let operations = app.node.admin().membership_operations().iter().map(operation_to_wire).collect();
     Ok(json_response(StatusCode::OK, &Operations { operations }))
 }
 
@@ -69,7 +69,7 @@ pub(in crate::http) fn handle_get_operation(
     QueryParams::parse(request.uri(), &[])?;
     require_node_in_cluster(&app.node)?;
     let id = request.uri().path().rsplit('/').next().unwrap_or_default();
-    let known = parse_digits(id).and_then(|id| app.node.operation_progress(MembershipOperationId(id)));
+    let known = parse_digits(id).and_then(|id| app.node.admin().operation_progress(MembershipOperationId(id)));
     let known =
         known.ok_or_else(|| ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}")))?;
     Ok(json_response(StatusCode::OK, &operation_to_wire(&known)))
@@ -77,7 +77,7 @@ pub(in crate::http) fn handle_get_operation(
 
 /// Fails on a node outside any cluster, so that the client tries the next one.
 fn require_node_in_cluster(node: &Node) -> Result<(), Box<Problem>> {
-    node.status().member.map(drop).ok_or_else(no_cluster)
+    node.status().cluster().member.map(drop).ok_or_else(no_cluster)
 }
 
 /// Adds a node, optionally replacing another.
@@ -120,7 +120,7 @@ pub(in crate::http) async fn finish_upgrade(
     request: Request,
 ) -> HttpHandlerResult {
     let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
-    let release = app.node.finish_upgrade(deadline).await.map_err(|error| {
+    let release = app.node.admin().finish_upgrade(deadline).await.map_err(|error| {
         let is_refused = matches!(error, MembershipChangeError::Conflict(_));
         if is_refused { ErrorCode::ChangeConflict } else { ErrorCode::ChangeUnfinished }.with_detail(error.to_string())
     })?;
@@ -160,11 +160,13 @@ async fn dry_run_or_begin_change(
     options: &MembershipRequestOptions,
 ) -> HttpHandlerResult {
     let begun = if options.dry_run {
-        let plan = node.plan_membership_change(asked, options.plan_version, options.deadline).await;
+        let plan = node.admin().plan_membership_change(asked, options.plan_version, options.deadline).await;
         plan.map(|plan| json_response(StatusCode::OK, &plan_to_wire(&plan, asked)))
     } else {
-        let begun =
-            node.begin_membership_change(asked, &options.requested_by, options.plan_version, options.deadline).await;
+        let begun = node
+            .admin()
+            .begin_membership_change(asked, &options.requested_by, options.plan_version, options.deadline)
+            .await;
         begun.map(|begun| accepted_response(&begun))
     };
     begun.or_else(|error| {

@@ -44,7 +44,7 @@ pub(super) fn handle_livez(_: &HttpSharedState) -> HttpHandlerResult {
 }
 
 pub(super) fn handle_readyz(app: &HttpSharedState) -> HttpHandlerResult {
-    let Some(why) = app.node.why_not_ready() else { return Ok("ready\n".into_response()) };
+    let Some(why) = app.node.status().why_not_ready() else { return Ok("ready\n".into_response()) };
     // Rendered here, so that it gets a probe's `Allow` header too.
     Ok(problem::problem_response(&ErrorCode::NotReady.with_detail(why)))
 }
@@ -53,9 +53,9 @@ pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, r
     QueryParams::parse(request.uri(), &[])?;
     let format = MetricsFormat::from_accept_header(request.headers());
     let certificate_s = app.tls.as_ref().map(TlsContext::seconds_left);
-    let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_usage_by_part());
+    let (memory, mut memory_parts) = (&app.capacity.memory, app.node.status().memory_usage_by_part());
     memory_parts.push(("requests", memory.requests_held_bytes()));
-    let mut memory_parts_max = app.node.memory_max_by_part();
+    let mut memory_parts_max = app.node.status().memory_max_by_part();
     memory_parts_max.push(("requests", memory.requests_bytes_max()));
     let holdings = MemoryAndCertExpiryGauges {
         certificate_s,
@@ -63,7 +63,7 @@ pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, r
         memory_parts,
         memory_parts_max,
     };
-    let body = app.metrics.render(&app.node.render_metrics(), &holdings, &app.activity.redis_ports, format);
+    let body = app.metrics.render(&app.node.status().render_metrics(), &holdings, &app.activity.redis_ports, format);
     Ok(([("content-type", format.content_type())], body).into_response())
 }
 
@@ -82,7 +82,7 @@ pub(super) fn handle_limits(app: &HttpSharedState) -> HttpHandlerResult {
 }
 
 pub(super) fn handle_routing(app: &HttpSharedState) -> HttpHandlerResult {
-    Ok(json_response(StatusCode::OK, &view::routing_to_wire(&app.node.routing_info())))
+    Ok(json_response(StatusCode::OK, &view::routing_to_wire(&app.node.status().routing_info())))
 }
 
 pub(super) async fn handle_cluster_view(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
@@ -92,19 +92,31 @@ pub(super) async fn handle_cluster_view(app: &HttpSharedState, uri: &Uri) -> Htt
 
 fn local_view(app: &HttpSharedState) -> ClusterView {
     let (node, certificate_days) = (&app.node, app.tls.as_ref().map(TlsContext::days_left));
-    view::status_to_wire(&node.status(), &node.cluster_problems(), node.why_not_ready(), certificate_days)
+    view::status_to_wire(
+        &node.status().cluster(),
+        &node.status().cluster_problems(),
+        node.status().why_not_ready(),
+        certificate_days,
+    )
 }
 
 pub(super) fn list_nodes(app: &HttpSharedState) -> HttpHandlerResult {
     let node = &app.node;
     Ok(json_response(
         StatusCode::OK,
-        &view::nodes_to_wire(&node.status(), &node.node_reports(), &node.cluster_problems()),
+        &view::nodes_to_wire(
+            &node.status().cluster(),
+            &node.status().node_reports(),
+            &node.status().cluster_problems(),
+        ),
     ))
 }
 
 pub(super) fn list_shards(app: &HttpSharedState) -> HttpHandlerResult {
-    Ok(json_response(StatusCode::OK, &view::shards_to_wire(&app.node.status(), &app.node.shard_reports())))
+    Ok(json_response(
+        StatusCode::OK,
+        &view::shards_to_wire(&app.node.status().cluster(), &app.node.status().shard_reports()),
+    ))
 }
 
 /// Returns the limits, including the configurable ones.

@@ -26,7 +26,7 @@ const UNKNOWN_HINT: &str =
 
 /// Shows the namespaces, as this node knows them.
 pub(in crate::http) fn handle_list_namespaces(app: &HttpSharedState) -> HttpHandlerResult {
-    Ok(namespaces_response(&app.node.namespaces()))
+    Ok(namespaces_response(&app.node.settings().namespaces()))
 }
 
 /// Creates or replaces a namespace.
@@ -38,7 +38,7 @@ pub(in crate::http) async fn handle_set_namespace(
     let [name, _] = names_from_path(&request);
     let (asked, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
     let namespace = parse_namespace(name, &asked)?;
-    let edited = app.node.edit_namespaces(|all| all.set(namespace.clone()), deadline).await;
+    let edited = app.node.settings().edit_namespaces(|all| all.set(namespace.clone()), deadline).await;
     Ok(with_audit_detail(edit_result_to_response(app, edited)?, serde_json::json!(asked).to_string()))
 }
 
@@ -49,7 +49,7 @@ pub(in crate::http) async fn handle_delete_namespace(
 ) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
     let deadline = setting::check_head_and_get_deadline(app, request.uri(), request.headers())?;
-    edit_result_to_response(app, app.node.edit_namespaces(|all| all.delete(&name), deadline).await)
+    edit_result_to_response(app, app.node.settings().edit_namespaces(|all| all.delete(&name), deadline).await)
 }
 
 fn parse_namespace(name: String, asked: &NamespaceRequest) -> Result<NamespaceConfig, Box<Problem>> {
@@ -88,7 +88,7 @@ fn edit_result_to_response(
         Ok(Err(error @ NamespaceError::NotFound(_))) => Err(ErrorCode::NoSuchName.with_hint(error.to_string(), HINT)),
         Ok(Err(error)) => Err(invalid_namespace_error(error.to_string())),
         Err(error) => {
-            let mut problem = request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status());
+            let mut problem = request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster());
             if matches!(error, RequestError::Unknown(_)) {
                 problem.hint = Some(UNKNOWN_HINT.to_owned());
             }

@@ -44,7 +44,7 @@ pub(in crate::http) async fn transfer_leadership(
     let deadline = started + query.timeout(TRANSFER_TIMEOUT_DEFAULT)?;
     body::check_length_and_encoding(&head.headers, BODY_BYTES_MAX)?;
     let to = parse_leader_transfer_target(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
-    node.transfer_leader(shard, to, deadline).await.map_err(|error| transfer_problem(&error))?;
+    node.admin().transfer_leader(shard, to, deadline).await.map_err(|error| transfer_problem(&error))?;
     Ok(json_response(StatusCode::OK, &TransferAnswer { shard: shard.0, leader: to.0 }))
 }
 
@@ -61,8 +61,8 @@ pub(in crate::http) async fn take_snapshot(
     let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
     let deadline = started + query.timeout(SNAPSHOT_TIMEOUT_DEFAULT)?;
     body::read_empty_body(&head.headers, body, SNAPSHOT_EXAMPLE, deadline).await?;
-    let covered = node.take_snapshot(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
-    let here = node.status().member.map_or(NodeId::default(), |(_, node)| node);
+    let covered = node.admin().take_snapshot(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
+    let here = node.status().cluster().member.map_or(NodeId::default(), |(_, node)| node);
     let response = SnapshotAnswer { shard: shard.0, node: here.0, index: covered.index };
     Ok(json_response(StatusCode::OK, &response))
 }
@@ -76,7 +76,7 @@ pub(in crate::http) async fn handle_shard_hash(
     QueryParams::parse(request.uri(), &[])?;
     let shard = shard_id_from_path(request.uri().path())?;
     let hash =
-        app.node.state_hash(shard).await.ok_or_else(|| {
+        app.node.admin().state_hash(shard).await.ok_or_else(|| {
             ErrorCode::NoSuchShard.with_detail(format!("this node has no replica of shard {}", shard.0))
         })?;
     Ok(json_response(StatusCode::OK, &view::hash_to_wire(hash)))

@@ -30,7 +30,9 @@ pub(in crate::http) async fn handle_verdict(
 ) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
     let Ok(mut report) = survey_until_settled(|| survey(app).map(Ok::<_, Infallible>)).await;
-    report.add_operation_notices(&app.node.membership_operations().iter().map(operation_to_wire).collect::<Vec<_>>());
+    report.add_operation_notices(
+        &app.node.admin().membership_operations().iter().map(operation_to_wire).collect::<Vec<_>>(),
+    );
     Ok(json_response(StatusCode::OK, &report.into_status(app.node.cluster_id().map(|_| app.node.id().0))))
 }
 
@@ -40,10 +42,10 @@ async fn survey(app: &HttpSharedState) -> ClusterReport {
     let mut views = join_all(others.into_iter().map(|node| fetch_view(app, node))).await;
     let endpoint = own.into_iter().map(endpoint_of).next().unwrap_or_default();
     views.push(EndpointStatusResult { endpoint, view: Ok(local_view(app)) });
-    let reported = view::shards_to_wire(&app.node.status(), &app.node.shard_reports());
+    let reported = view::shards_to_wire(&app.node.status().cluster(), &app.node.status().shard_reports());
     let mut report = ClusterReport::from_status_and_peer_reports(views, &[reported]);
     // A node before release 0.3 gives no view over the peer connection, though it is reachable.
-    let builds = app.node.node_reports();
+    let builds = app.node.status().node_reports();
     for node in report.nodes.iter_mut().filter(|node| node.well && node.version.is_none()) {
         node.version = builds.iter().find(|it| it.node.0 == node.id).map(|it| it.build.clone());
         node.state = "up".to_owned();

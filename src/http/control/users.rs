@@ -33,8 +33,9 @@ pub(in crate::http) fn handle_whoami(app: &HttpSharedState) -> HttpHandlerResult
 }
 
 pub(in crate::http) fn handle_list_users(app: &HttpSharedState) -> HttpHandlerResult {
-    let unknown = |why| request_error_to_problem(&RequestError::NotApplied(why), ReadOrWrite::Read, &app.node.status());
-    Ok(json_response(StatusCode::OK, &users_to_wire(app, &*app.node.users().map_err(unknown)?)))
+    let unknown =
+        |why| request_error_to_problem(&RequestError::NotApplied(why), ReadOrWrite::Read, &app.node.status().cluster());
+    Ok(json_response(StatusCode::OK, &users_to_wire(app, &*app.node.settings().users().map_err(unknown)?)))
 }
 
 pub(in crate::http) async fn handle_set_role(
@@ -133,7 +134,9 @@ fn acl_error_to_problem(app: &HttpSharedState, error: &AclChangeError) -> Box<Pr
         AclChangeError::Invalid(_) => ErrorCode::BadUser.with_detail(detail),
         AclChangeError::NotFound(..) => ErrorCode::NoSuchName.with_hint(detail, hint),
         AclChangeError::InUse(_) => ErrorCode::NameInUse.with_hint(detail, hint),
-        AclChangeError::Request(error) => request_error_to_problem(error, ReadOrWrite::Write, &app.node.status()),
+        AclChangeError::Request(error) => {
+            request_error_to_problem(error, ReadOrWrite::Write, &app.node.status().cluster())
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use steadfast_client::api::key::to_key64;
 use steadfast_client::api::watch::ChangesAnswer;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::watch::changes::ConfirmedChanges;
+use steadfast_raft::service::events::watch::changes::ConfirmedChanges;
 use tokio::time::Instant;
 
 use super::watch::KNOWN_PARAMETERS;
@@ -32,9 +32,9 @@ pub(in crate::http) async fn handle_changes(
         let hint = "send the position of the previous response unchanged, or none";
         return Err(ErrorCode::BadParameter.with_hint("`after` is not a position".to_owned(), hint));
     }
-    let changes = app.node.changes_since(db, &prefix, after, deadline).await;
+    let changes = app.node.events().changes_since(db, &prefix, after, deadline).await;
     let ConfirmedChanges { keys, position } = changes.map_err(|refusal| {
-        request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &app.node.status())
+        request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &app.node.status().cluster())
     })?;
     let keys64 = keys.iter().flatten().map(|key| to_key64(key)).collect();
     Ok(json_response(StatusCode::OK, &ChangesAnswer { keys64, complete: keys.is_some(), position }))

@@ -14,7 +14,7 @@ use steadfast_client::api::ops::text_or_base64;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::{
+use steadfast_raft::service::events::pubsub::{
     MessageWithMatchedPattern, Subscriber, SubscriptionKind, SubscriptionLimitError,
 };
 use steadfast_state::commands::glob::literal_prefix;
@@ -45,7 +45,7 @@ pub(in crate::http) async fn handle_publish(
     app.node.cluster_id().ok_or_else(no_cluster)?;
     let message = body::read_value(body, &app.node, deadline).await?.into_bytes();
     check_channel_access(&app.node, &CommandPermission::PUBLISH, channel.as_bytes())?;
-    let published = app.node.publish(SubscriptionKind::Channel, channel.as_bytes(), &message).await;
+    let published = app.node.events().publish(SubscriptionKind::Channel, channel.as_bytes(), &message).await;
     let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
     Ok(json_response(StatusCode::OK, &PublishAnswer { local_subscribers }))
 }
@@ -100,7 +100,7 @@ impl HttpSubscription {
         }
         let dropped = Arc::new(Notify::new());
         let notify = Arc::clone(&dropped);
-        let mut subscriber = node.new_subscriber(move || notify.notify_one());
+        let mut subscriber = node.events().new_subscriber(move || notify.notify_one());
         for (name, interest) in
             [(QueryParam::Channels, SubscriptionKind::Channel), (QueryParam::Patterns, SubscriptionKind::Pattern)]
         {
@@ -243,7 +243,7 @@ mod tests {
                 let draining = DrainSignal::new(phase.subscribe(), None);
                 let stream = AdmittedEventStream::admit(&HeaderMap::new(), &draining).unwrap();
                 let mut body = stream.respond(Vec::new(), open_subscription(&node)).into_body();
-                node.publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
+                node.events().publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
                 let mut all = Vec::new();
                 while let Some(frame) = body.frame().await {
                     let chunk = frame.unwrap().into_data().unwrap();
@@ -269,7 +269,7 @@ mod tests {
             assert_eq!(subscription.next_chunk().await.unwrap(), b"{\"type\":\"ping\"}\n");
             let message = vec![7; limits::VALUE_BYTES_MAX];
             for _ in 0..=limits::UNREAD_BYTES_MAX / message.len() {
-                node.publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
+                node.events().publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
             }
             assert!(subscription.next_chunk().await.unwrap_err().contains("too slowly"));
         });

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use steadfast_client::api::session::{ObserveEvent, ObserveEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::LockWait;
+use steadfast_raft::service::sessions::LockWait;
 use steadfast_state::entry::session::{LockInfo, LockName};
 use tokio::time::Instant;
 
@@ -39,8 +39,9 @@ pub(in crate::http) async fn handle_observe(
     let timeout = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     let (lock, wait) = (parse_lock_name(&head.uri)?, LockWait { wait_max: PROGRESS_INTERVAL, timeout });
     let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
-    let info = app.node.inspect_lock(lock.clone(), Instant::now() + timeout).await;
-    let info = info.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status()))?;
+    let info = app.node.sessions().inspect_lock(lock.clone(), Instant::now() + timeout).await;
+    let info =
+        info.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status().cluster()))?;
     let mut producer = LeaderEventProducer { node: app.node.clone(), lock, known: 0, wait, framing: stream.framing };
     Ok(stream.respond(producer.leader_event(info), producer))
 }
@@ -56,7 +57,7 @@ impl LeaderEventProducer {
 
 impl HttpEventStreamProducer for LeaderEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
-        let info = self.node.wait_for_new_holder(self.lock.clone(), self.known, self.wait, pending()).await;
+        let info = self.node.sessions().wait_for_new_holder(self.lock.clone(), self.known, self.wait, pending()).await;
         let info = info.map_err(|error| error.to_string())?;
         if info.first_token() != self.known {
             return Ok(self.leader_event(info));

@@ -9,7 +9,7 @@ use steadfast_client::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap};
+use steadfast_raft::service::events::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::time::Instant;
 
@@ -40,7 +40,7 @@ pub(in crate::http) async fn handle_watch(
     // A stream that failed to open has ended with an empty position.
     let after = resume_position(&query, &head.headers).filter(|after| !after.is_empty());
     let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
-    let watch = app.node.watch(db, prefix, after.as_deref(), deadline).await;
+    let watch = app.node.events().watch(db, prefix, after.as_deref(), deadline).await;
     let watch = watch.map_err(|error| watch_error_to_problem(error, &app.node))?;
     let watcher = WatchEventProducer { watch, framing: stream.framing };
     Ok(stream.respond(watcher.render(None), watcher))
@@ -69,7 +69,7 @@ fn watch_error_to_problem(error: OpenWatchError, node: &Node) -> Box<Problem> {
             ErrorCode::BadParameter.with_hint(error.to_string(), hint)
         }
         OpenWatchError::Unavailable(refusal) => {
-            request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &node.status())
+            request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &node.status().cluster())
         }
     }
 }

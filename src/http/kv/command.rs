@@ -86,13 +86,13 @@ pub(super) async fn authorize_and_parse_call(
     }
     // Parsing copies the function's code from this node, which may have missed a replacement.
     if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
-        let synced = Box::pin(node.wait_for_latest_libraries(deadline)).await;
-        synced.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &node.status()))?;
+        let synced = Box::pin(node.settings().confirm_latest(deadline)).await;
+        synced.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &node.status().cluster()))?;
     }
     if is_evalsha(&words[0]) {
-        Box::pin(node.fetch_scripts(rest.get(..1).unwrap_or_default())).await;
+        Box::pin(node.commands().fetch_scripts(rest.get(..1).unwrap_or_default())).await;
     }
-    node.parse_call(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
+    node.commands().parse_call(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }
 
 /// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.

@@ -87,12 +87,12 @@ pub(in crate::http) async fn write_and_get_ttl_if_bound_hit(
     mut request: WriteRequest,
     deadline: Instant,
 ) -> Result<(ShardResponse<WriteResult>, Option<u64>), RequestError> {
-    let written = node.write(&mut request, deadline).await?;
+    let written = node.keys().write(&mut request, deadline).await?;
     let Some(key) = key_of_out_of_bounds_incr(&request, &written.body).cloned() else {
         return Ok((written, None));
     };
     // The response is correct without it.
-    let read = Box::pin(node.get(key, ReadConsistency::Lease, deadline)).await.ok();
+    let read = Box::pin(node.keys().get(key, ReadConsistency::Lease, deadline)).await.ok();
     let ends_in = read.and_then(|read| read.body?.expires_in);
     Ok((written, ends_in.map(|ttl| ttl.0)))
 }

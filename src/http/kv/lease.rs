@@ -2,7 +2,7 @@
 //! `If-Match` of its PUT; the others wait for that.
 
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollReadError};
+use steadfast_raft::service::keys::blocking::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollReadError};
 
 use super::wait::LongPoll;
 use crate::listener::DrainSignal;
@@ -20,7 +20,7 @@ pub(super) async fn get_or_acquire_fill_lease(
     fetch: &GetOrLeaseParams,
     mut draining: DrainSignal,
 ) -> Result<GetOrLeaseResult, LongPollReadError> {
-    node.get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait_for_drain_or_client_eof()).await
+    node.keys().get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait_for_drain_or_client_eof()).await
 }
 
 #[cfg(test)]
@@ -49,7 +49,7 @@ mod tests {
 
     async fn write_command(node: &Node, request: WriteRequest) -> WriteResult {
         let deadline = Instant::now() + 10 * SECOND;
-        node.write(request, deadline).await.expect("it is alone").body
+        node.keys().write(request, deadline).await.expect("it is alone").body
     }
 
     async fn put(node: &Node, name: &'static str, ttl_s: u64, condition: Option<Predicate>) -> WriteResult {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use steadfast_client::api::problem::Problem;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::LongPollReadError;
+use steadfast_raft::service::keys::blocking::LongPollReadError;
 use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
@@ -75,7 +75,7 @@ async fn run_key_request(
     let command = match operation {
         KeyOperation::Get { key, consistency, versions } => {
             let read = || async {
-                match node.get(key.clone(), consistency, deadline).await {
+                match node.keys().get(key.clone(), consistency, deadline).await {
                     Ok(read) => Ok(response::render_get_response(read, &versions)),
                     Err(error) => error_or_redirect(&error, ReadOrWrite::Read, &node, &head.uri),
                 }
@@ -151,9 +151,9 @@ pub(super) async fn handle_command(
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {
         let mut calls = vec![call];
-        match node.run_calls(&mut calls, asked.consistency, deadline).await {
+        match node.keys().run_calls(&mut calls, asked.consistency, deadline).await {
             Ok(answered) if !calls[0].is_write() && answered.body[0].needs_paged_read() => {
-                let streamed = Box::pin(node.stream_reply(calls.remove(0), asked.consistency, deadline)).await;
+                let streamed = Box::pin(node.keys().stream_reply(calls.remove(0), asked.consistency, deadline)).await;
                 Ok(response::streamed_command_response(streamed, &answered.header))
             }
             Ok(answered) => Ok(with_stages(response::command_response(&answered), answered.stages)),
@@ -197,7 +197,7 @@ fn error_or_redirect(error: &RequestError, wanted: ReadOrWrite, node: &Node, uri
     match error {
         RequestError::Redirect(redirect) => Ok(response::redirect_response(redirect, node.forwarding_mode(), uri)),
         RequestError::NotApplied(_) | RequestError::Unknown(_) => {
-            Err(request_error_to_problem(error, wanted, &node.status()))
+            Err(request_error_to_problem(error, wanted, &node.status().cluster()))
         }
     }
 }

@@ -24,8 +24,8 @@ use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ResponseHeader, ShardResponse, ValueOrType,
 };
-use steadfast_raft::service::blocking::GetOrLeaseResult;
-use steadfast_raft::service::large_replies::ReplyStream;
+use steadfast_raft::service::keys::blocking::GetOrLeaseResult;
+use steadfast_raft::service::keys::large_replies::ReplyStream;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
 use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};

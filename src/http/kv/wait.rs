@@ -5,7 +5,7 @@ use std::time::Duration;
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{FoundKey, ShardResponse};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{LongPollRead, LongPollReadError};
+use steadfast_raft::service::keys::blocking::{LongPollRead, LongPollReadError};
 
 use super::condition::ReadPreconditions;
 use crate::listener::DrainSignal;
@@ -37,5 +37,5 @@ pub(super) async fn wait_and_read(
         (Some(known), Some(found)) => !known.matches(found.revision),
         (known, found) => known.is_some() || found.is_some(),
     };
-    node.get_when(wait.as_blocking_read(), has_changed, draining.wait_for_drain_or_client_eof()).await
+    node.keys().get_when(wait.as_blocking_read(), has_changed, draining.wait_for_drain_or_client_eof()).await
 }

@@ -121,7 +121,7 @@ fn acl_category_names(table: ConnectionCommandTable) -> BTreeSet<&'static str> {
 
 /// Returns the users that this node knows, `default` among them.
 fn users_including_default(port: &RedisPortState) -> Result<UserDirectory, Failure> {
-    let users = port.node.users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
+    let users = port.node.settings().users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
     let mut users = UserDirectory::clone(&users);
     let direct_grant = RolePermissions { is_admin: true, ..RolePermissions::default() }.into();
     users.users.insert(DEFAULT_USER.to_owned(), UserRecord { is_enabled: true, direct_grant, ..UserRecord::default() });

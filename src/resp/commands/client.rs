@@ -170,7 +170,7 @@ pub(super) async fn hello(
     }
     Ok(map_reply([
         ("server", text_reply("redis")),
-        ("version", text_reply(session.port.node.redis_version())),
+        ("version", text_reply(session.port.node.commands().redis_version())),
         ("proto", RedisReply::Integer(number.into())),
         ("id", count_reply(session.id())),
         ("mode", text_reply(if session.port.cluster.is_some() { "cluster" } else { "standalone" })),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::Database;
-use steadfast_raft::service::pubsub::notifications::NotifyFlags;
+use steadfast_raft::service::events::pubsub::notifications::NotifyFlags;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, truncate_for_error};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::entry::call::RedisReply;
@@ -49,12 +49,12 @@ async fn config_set(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     }
     if let Some(policy) = policy {
         let deadline = port.deadline();
-        if let Err(error) = port.node.set_eviction_policy(policy, deadline).await {
+        if let Err(error) = port.node.settings().set_eviction_policy(policy, deadline).await {
             return Err(port.request_error_to_redis_error(&error, None, true));
         }
     }
     if let Some(flags) = notify {
-        port.node.set_notify_flags(flags).await;
+        port.node.events().set_notify_flags(flags).await;
     }
     port.change_slowlog_settings(|settings| {
         own.iter().for_each(|(name, value)| settings.set(name, value).expect("it has just fitted"));
@@ -101,8 +101,8 @@ fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> RedisReply {
         ("latency-monitor-threshold", set.latency_threshold_ms.to_string()),
         ("maxclients", port.connections.connections_max.to_string()),
         ("maxmemory", port.node.memory_bytes_max().unwrap_or(0).to_string()),
-        ("maxmemory-policy", port.node.eviction_policy().to_string()),
-        ("notify-keyspace-events", port.node.notify_flags().to_string()),
+        ("maxmemory-policy", port.node.settings().eviction_policy().to_string()),
+        ("notify-keyspace-events", port.node.events().notify_flags().to_string()),
         ("port", port.number.to_string()),
         ("save", String::new()),
         ("slowlog-log-slower-than", set.slowlog_threshold_us.to_string()),

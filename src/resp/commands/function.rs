@@ -29,7 +29,7 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
 
 async fn function_dump(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
-    Ok(RedisReply::Bytes(it.session.port.node.libraries().dump().into()))
+    Ok(RedisReply::Bytes(it.session.port.node.settings().libraries().dump().into()))
 }
 
 /// Restores all libraries of a payload, or none.
@@ -41,7 +41,7 @@ async fn function_restore(it: ConnectionCommandContext<'_>) -> RespHandlerResult
     }
     let (port, mut restored) = (&it.session.port, FunctionLibraries::default());
     for code in FunctionLibraries::codes_in_dump(&it.args[0])? {
-        let (name, library) = port.node.parse_library(code.into()).await?;
+        let (name, library) = port.node.settings().parse_library(code.into()).await?;
         restored.add(&name, &library, false)?;
     }
     let restore = |all: &mut FunctionLibraries| {
@@ -76,7 +76,7 @@ async fn function_flush(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 
 async fn function_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
-    let all = &it.session.port.node.libraries().by_name;
+    let all = &it.session.port.node.settings().libraries().by_name;
     let functions: usize = all.values().map(|library| library.functions.len()).sum();
     let lua = map_reply([("libraries_count", count_reply(all.len())), ("functions_count", count_reply(functions))]);
     Ok(map_reply([("running_script", RedisReply::Nil), ("engines", map_reply([("LUA", lua)]))]))
@@ -88,7 +88,7 @@ async fn function_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
         return Err(format!("Unknown option given: {}", truncate_for_error(other)).into());
     }
     let (port, replaces) = (&it.session.port, !options.is_empty());
-    let (name, library) = port.node.parse_library(code.clone()).await?;
+    let (name, library) = port.node.settings().parse_library(code.clone()).await?;
     edit_libraries(port, text_reply(&name), |all| all.add(&name, &library, replaces)).await
 }
 
@@ -97,7 +97,7 @@ async fn edit_libraries(
     reply: RedisReply,
     edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure>,
 ) -> Result<RedisReply, Failure> {
-    match port.node.edit_libraries(edit, port.deadline()).await {
+    match port.node.settings().edit_libraries(edit, port.deadline()).await {
         Ok(edited) => edited.map(|()| reply),
         Err(error) => Err(port.request_error_to_redis_error(&error, None, true)),
     }
@@ -105,7 +105,7 @@ async fn edit_libraries(
 
 async fn function_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
-    let all = it.session.port.node.libraries();
+    let all = it.session.port.node.settings().libraries();
     let (mut options, mut pattern, mut with_code) = (it.args.iter(), &b"*"[..], false);
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
 use steadfast_codec::types::{Database, SlotMapEpoch};
-use steadfast_raft::service::pubsub::SubscriptionKind;
+use steadfast_raft::service::events::pubsub::SubscriptionKind;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::keyspace::usage::KeyTotals;
 
@@ -79,7 +79,7 @@ pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> RedisReply 
 
 fn write_server_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     let uptime = port.began.elapsed().as_secs();
-    lines.add("redis_version", port.node.redis_version());
+    lines.add("redis_version", port.node.commands().redis_version());
     lines.add("redis_mode", if port.cluster.is_some() { "cluster" } else { "standalone" });
     lines.add("steadfast_version", env!("CARGO_PKG_VERSION"));
     lines.add("os", std::env::consts::OS);
@@ -100,14 +100,14 @@ fn write_clients_section(port: &RedisPortState, lines: &mut InfoSectionText) {
 }
 
 fn write_memory_section(port: &RedisPortState, lines: &mut InfoSectionText) {
-    let bytes = port.node.status().shards.iter().map(|shard| shard.bytes).sum();
+    let bytes = port.node.status().cluster().shards.iter().map(|shard| shard.bytes).sum();
     lines.add_size_raw_and_human("used_memory", bytes);
     lines.add_size_raw_and_human("used_memory_dataset", bytes);
     if let Err(error) = write_process_memory(lines) {
         tracing::debug!(%error, "the system says nothing of this process's memory");
     }
     lines.add_size_raw_and_human("maxmemory", port.node.memory_bytes_max().unwrap_or(0));
-    lines.add("maxmemory_policy", port.node.eviction_policy());
+    lines.add("maxmemory_policy", port.node.settings().eviction_policy());
     lines.add("mem_allocator", "mimalloc");
 }
 
@@ -117,7 +117,7 @@ pub(in crate::resp) fn is_memory_stats(args: &[Bytes]) -> bool {
 }
 
 pub(in crate::resp) fn memory_stats(port: &RedisPortState) -> RedisReply {
-    let shards = port.node.status().shards;
+    let shards = port.node.status().cluster().shards;
     let (keys, bytes) = shards.iter().fold((0, 0), |(keys, bytes), shard| (keys + shard.keys, bytes + shard.bytes));
     let fields =
         [("keys.count", keys), ("keys.bytes-per-key", bytes.checked_div(keys).unwrap_or(0)), ("dataset.bytes", bytes)];
@@ -136,7 +136,7 @@ fn write_process_memory(lines: &mut InfoSectionText) -> ProcResult<()> {
 
 fn write_persistence_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     // Clients that see it wait and ask again.
-    lines.add("loading", u8::from(port.node.status().map_version == SlotMapEpoch(0)));
+    lines.add("loading", u8::from(port.node.status().cluster().map_version == SlotMapEpoch(0)));
     // Each acknowledged write is on disk, as with appendfsync always.
     lines.add("rdb_changes_since_last_save", 0);
     lines.add("rdb_bgsave_in_progress", 0);
@@ -147,19 +147,19 @@ fn write_persistence_section(port: &RedisPortState, lines: &mut InfoSectionText)
 fn write_stats_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     lines.add("total_connections_received", port.clients.connections_ever_accepted());
     lines.add("rejected_connections", port.connections.rejected_count());
-    let removed = port.node.removed_key_counts();
+    let removed = port.node.status().removed_key_counts();
     lines.add("expired_keys", removed.expired);
     lines.add("evicted_keys", removed.evicted);
     lines.add("total_net_input_bytes", port.traffic.input_bytes.load(Relaxed));
     lines.add("total_net_output_bytes", port.traffic.output_bytes.load(Relaxed));
-    lines.add("pubsub_channels", port.node.local_subscription_count(SubscriptionKind::Channel));
-    lines.add("pubsub_patterns", port.node.local_subscription_count(SubscriptionKind::Pattern));
-    lines.add("pubsubshard_channels", port.node.local_subscription_count(SubscriptionKind::ShardChannel));
+    lines.add("pubsub_channels", port.node.events().local_subscription_count(SubscriptionKind::Channel));
+    lines.add("pubsub_patterns", port.node.events().local_subscription_count(SubscriptionKind::Pattern));
+    lines.add("pubsubshard_channels", port.node.events().local_subscription_count(SubscriptionKind::ShardChannel));
     port.counters.sum().write_stats(&mut lines.0);
 }
 
 fn write_replication_section(port: &RedisPortState, lines: &mut InfoSectionText) {
-    let status = port.node.status();
+    let status = port.node.status().cluster();
     let me = status.member.map(|it| it.1);
     let led = status.shards.iter().filter(|shard| me.is_some() && shard.leader == me).count();
     lines.add("role", "master");
@@ -179,7 +179,7 @@ fn write_cpu_section(_port: &RedisPortState, lines: &mut InfoSectionText) {
 
 fn write_keyspace_section(port: &RedisPortState, lines: &mut InfoSectionText) {
     for db in Database::all() {
-        let KeyTotals { keys, expiring_keys, .. } = port.node.local_db_totals(db);
+        let KeyTotals { keys, expiring_keys, .. } = port.node.status().local_db_totals(db);
         if 0 < keys {
             lines.add(&format!("db{db}"), format_args!("keys={keys},expires={expiring_keys},avg_ttl=0"));
         }

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::call::DeletePrefixError;
-use steadfast_raft::service::cursors::ScanCursorError;
-use steadfast_raft::service::sequences::SeenSequences;
+use steadfast_raft::service::keys::all_keys::DeletePrefixError;
+use steadfast_raft::service::keys::cursors::ScanCursorError;
+use steadfast_raft::service::keys::sequences::SeenSequences;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
 use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
 use steadfast_state::entry::call::RedisReply;
@@ -23,13 +23,13 @@ const KEYS_BYTES_MAX: usize = limits::REPLY_BYTES_MAX;
 
 pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
-    let keys = port.node.count_keys(it.session.db, port.deadline()).await;
+    let keys = port.node.keys().count_keys(it.session.db, port.deadline()).await;
     keys.map(count_reply).map_err(|error| port.request_error_to_redis_error(&error, None, false))
 }
 
 pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
-    let key = port.node.random_key(it.session.db, port.deadline()).await;
+    let key = port.node.keys().random_key(it.session.db, port.deadline()).await;
     Ok(key
         .map_err(|error| port.request_error_to_redis_error(&error, None, false))?
         .map_or(RedisReply::Nil, RedisReply::Bytes))
@@ -43,7 +43,7 @@ pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>
 /// Empties one database, or else all. It does not check permissions.
 pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<(), Failure> {
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
-    let why = match port.node.delete_prefix(db, &Bytes::new(), deadline).await {
+    let why = match port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await {
         Ok(done) if done.complete => return Ok(()),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
         Err(DeletePrefixError::NotApplied(error)) => return Err(port.request_error_to_redis_error(&error, None, true)),
@@ -55,13 +55,14 @@ pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> R
 pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (node, scan) = (&it.session.login.node, KeyScanArgs::parse(it.args)?);
     // The pattern's literal prefix bounds the search.
-    let (keys, next) = match node.scan(it.session.db, scan.cursor, literal_prefix(scan.pattern), scan.count).await {
-        Ok(page) => page,
-        Err(ScanCursorError::ReadFailed(error)) => return Err(request_error_reply(&error)),
-        Err(error @ ScanCursorError::BadCursor) => {
-            return Err(format!("invalid cursor: {error}; begin with 0").into());
-        }
-    };
+    let (keys, next) =
+        match node.keys().scan(it.session.db, scan.cursor, literal_prefix(scan.pattern), scan.count).await {
+            Ok(page) => page,
+            Err(ScanCursorError::ReadFailed(error)) => return Err(request_error_reply(&error)),
+            Err(error @ ScanCursorError::BadCursor) => {
+                return Err(format!("invalid cursor: {error}; begin with 0").into());
+            }
+        };
     let keys = keys.into_iter().filter(|it| scan.selects(&it.key, it.kind)).map(|listed| RedisReply::Bytes(listed.key));
     Ok(RedisReply::List(vec![text_reply(&next.to_string()), RedisReply::List(keys.collect())]))
 }
@@ -80,7 +81,9 @@ pub(super) async fn list_matching_keys(it: ConnectionCommandContext<'_>) -> Resp
         return Err(Failure::reply_too_large("use SCAN"));
     }
     let mut skipped = Vec::new();
-    if let Some(sequences) = SeenSequences::among(keys.iter().map(|key| &key[..])).filter(|_| !node.has_one_shard()) {
+    if let Some(sequences) =
+        SeenSequences::among(keys.iter().map(|key| &key[..])).filter(|_| !node.commands().has_one_shard())
+    {
         let second_look = for_each_key(node, it.session.db, literal_prefix(pattern), |key| {
             if sequences.has_skipped(key) && glob_matches(pattern, key) {
                 skipped.push(Bytes::copy_from_slice(key));
@@ -120,7 +123,7 @@ async fn for_each_key(
     prefix: &[u8],
     mut see: impl FnMut(&[u8]) -> bool,
 ) -> Result<bool, Failure> {
-    let mut walk = node.iterate_keys(db, prefix).await.map_err(|error| request_error_reply(&error))?;
+    let mut walk = node.keys().iterate_keys(db, prefix).await.map_err(|error| request_error_reply(&error))?;
     while walk.position().is_some() {
         let page = walk.next_keys(limits::PAGE_KEYS_MAX).await.map_err(|error| request_error_reply(&error))?;
         if !page.iter().all(|listed| see(&listed.key)) {

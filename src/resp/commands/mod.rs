@@ -6,7 +6,7 @@
 #![expect(clippy::needless_pass_by_value, reason = "all handlers have one signature")]
 
 use steadfast_codec::limits;
-use steadfast_raft::service::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
+use steadfast_raft::service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::commands::KeySpec;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::permissions::{AclCategory, RequiredAccess};

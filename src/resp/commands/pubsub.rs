@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
+use steadfast_raft::service::events::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 
@@ -27,20 +27,20 @@ pub(super) async fn publish(it: ConnectionCommandContext<'_>) -> RespHandlerResu
 async fn list_channels(it: ConnectionCommandContext<'_>, interest: SubscriptionKind) -> RespHandlerResult {
     let (node, pattern) = (&it.session.login.node, it.args.first().map_or(&b"*"[..], |it| it));
     let is_visible = channel_visibility_filter(node)?;
-    let names = node.cluster_active_channels(interest, pattern).await;
+    let names = node.events().cluster_active_channels(interest, pattern).await;
     Ok(RedisReply::List(names.into_iter().filter(is_visible).map(RedisReply::Bytes).collect()))
 }
 
 async fn count_patterns(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let node = &it.session.login.node;
     let is_visible = channel_visibility_filter(node)?;
-    Ok(count_reply(node.cluster_active_channels(Pattern, b"*").await.into_iter().filter(is_visible).count()))
+    Ok(count_reply(node.events().cluster_active_channels(Pattern, b"*").await.into_iter().filter(is_visible).count()))
 }
 
 async fn count_subscribers(it: ConnectionCommandContext<'_>, interest: SubscriptionKind) -> RespHandlerResult {
     let node = &it.session.login.node;
     let is_visible = channel_visibility_filter(node)?;
-    let counts = it.args.iter().zip(node.cluster_subscriber_counts(interest, it.args).await);
+    let counts = it.args.iter().zip(node.events().cluster_subscriber_counts(interest, it.args).await);
     let pairs = counts.flat_map(|(name, subscribers)| {
         [RedisReply::Bytes(name.clone()), count_reply(if is_visible(name) { subscribers } else { 0 })]
     });

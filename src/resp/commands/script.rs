@@ -21,18 +21,20 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
 
 async fn script_exists(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let node = &it.session.port.node;
-    node.fetch_scripts(it.args).await;
-    Ok(RedisReply::List(it.args.iter().map(|hash| RedisReply::Integer(node.has_script(hash).into())).collect()))
+    node.commands().fetch_scripts(it.args).await;
+    Ok(RedisReply::List(
+        it.args.iter().map(|hash| RedisReply::Integer(node.commands().has_script(hash).into())).collect(),
+    ))
 }
 
 async fn script_flush(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if 1 < it.args.len() || !it.args.iter().all(|arg| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC")) {
         return Err("SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
-    it.session.port.node.flush_scripts().await;
+    it.session.port.node.commands().flush_scripts().await;
     Ok(RedisReply::Done)
 }
 
 async fn script_load(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.node.load_script(&it.args[0]).await.map(RedisReply::Bytes)
+    it.session.port.node.commands().load_script(&it.args[0]).await.map(RedisReply::Bytes)
 }

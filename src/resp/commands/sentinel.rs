@@ -65,7 +65,8 @@ async fn masters(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 fn my_id(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let (cluster, node) = it.session.port.node.status().member.ok_or("this node belongs to no cluster yet")?;
+    let (cluster, node) =
+        it.session.port.node.status().cluster().member.ok_or("this node belongs to no cluster yet")?;
     Ok(text_reply(&redis_node_id(Some(cluster), node)))
 }
 

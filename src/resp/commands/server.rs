@@ -63,7 +63,7 @@ pub(super) fn wait_reply_from_quorum_size(it: ConnectionCommandContext<'_>) -> R
     if parse_integer(timeout).ok_or("timeout is not an integer or out of range")? < 0 {
         return Err("timeout is negative".into());
     }
-    let shards = it.session.port.node.routing_info().shards;
+    let shards = it.session.port.node.status().routing_info().shards;
     Ok(count_reply(shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0) / 2))
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
     let Some(cluster) = port.cluster else {
         return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());
     };
-    let (routing, nodes) = (port.node.routing_info(), port.node.redis_nodes());
+    let (routing, nodes) = (port.node.status().routing_info(), port.node.status().redis_nodes());
     let topology = RedisClusterTopology { cluster, routing: &routing, nodes: &nodes };
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
         (b"SLOTS", []) => topology.slots_reply(),
@@ -84,7 +84,7 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
         (b"NODES", []) => report_reply(&topology.format_nodes()),
         (b"REPLICAS" | b"SLAVES", [master]) => topology.replicas_reply(master),
         (b"INFO", []) => report_reply(&topology.cluster_info_text()),
-        (b"MYID", []) => match port.node.status().member {
+        (b"MYID", []) => match port.node.status().cluster().member {
             Some((_, node)) => text_reply(&redis_node_id(routing.cluster, node)),
             None => {
                 return Err(Failure::new(FailureKind::ClusterDown, "this node belongs to no cluster yet"));

@@ -7,9 +7,9 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Value};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{LockRelease, LockWait};
 use steadfast_raft::service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_raft::service::sessions::SessionTtl;
+use steadfast_raft::service::sessions::{LockRelease, LockWait};
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::session::{ClaimState, Fence, LockClaim, LockName, LockRequest, SessionId, SessionInfo};
@@ -31,28 +31,28 @@ pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
 
 async fn open(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let ttl = SessionTtl::from_ms(parse_number(&args[0])?).map_err(|error| error.to_string())?;
-    let opened = session.login.node.open_session(ttl, session.port.deadline()).await.map_err(to_failure)?;
+    let opened = session.login.node.sessions().open(ttl, session.port.deadline()).await.map_err(to_failure)?;
     Ok(count_reply(opened.id.0))
 }
 
 async fn keep_alive(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let kept = session.login.node.keep_session_alive(parse_session(&args[0])?, session.port.deadline()).await;
+    let kept = session.login.node.sessions().keep_alive(parse_session(&args[0])?, session.port.deadline()).await;
     kept.map(|_| RedisReply::Done).map_err(to_failure)
 }
 
 async fn close(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let closed = session.login.node.close_session(parse_session(&args[0])?, session.port.deadline()).await;
+    let closed = session.login.node.sessions().close(parse_session(&args[0])?, session.port.deadline()).await;
     closed.map(|()| RedisReply::Done).map_err(to_failure)
 }
 
 async fn inspect(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let found = session.login.node.inspect_session(parse_session(&args[0])?, session.port.deadline()).await;
+    let found = session.login.node.sessions().inspect(parse_session(&args[0])?, session.port.deadline()).await;
     found.map(session_reply).map_err(to_failure)
 }
 
 async fn list(ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let after = args.first().map(parse_session).transpose()?.unwrap_or_default();
-    let sessions = session.login.node.list_sessions(after, session.port.deadline()).await.map_err(to_failure)?;
+    let sessions = session.login.node.sessions().list(after, session.port.deadline()).await.map_err(to_failure)?;
     Ok(RedisReply::List(sessions.into_iter().map(session_reply).collect()))
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn lock(AttendedCommand { node, args, timeout, stop }: Attended
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let state = node.acquire_lock(request, LockWait { wait_max, timeout }, keeps_place, stop).await;
+    let state = node.sessions().acquire_lock(request, LockWait { wait_max, timeout }, keeps_place, stop).await;
     Ok(match state.map_err(to_failure)? {
         ClaimState::Granted { token } => count_reply(token),
         ClaimState::Waiting { .. } => STILL_QUEUED,
@@ -89,7 +89,8 @@ pub(super) async fn unlock(AttendedCommand { node, args, timeout, stop }: Attend
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let released = node.release_lock(LockRelease { lock, session: id, token }, Instant::now() + timeout, stop).await;
+    let released =
+        node.sessions().release_lock(LockRelease { lock, session: id, token }, Instant::now() + timeout, stop).await;
     released.map(|()| RedisReply::Done).map_err(to_failure)
 }
 
@@ -102,7 +103,11 @@ pub(super) async fn lock_info(AttendedCommand { node, args, timeout, stop }: Att
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let info = node.wait_for_new_holder(lock, known, LockWait { wait_max, timeout }, stop).await.map_err(to_failure)?;
+    let info = node
+        .sessions()
+        .wait_for_new_holder(lock, known, LockWait { wait_max, timeout }, stop)
+        .await
+        .map_err(to_failure)?;
     let claims = |claims: Vec<LockClaim>| RedisReply::List(claims.into_iter().map(claim_reply).collect());
     Ok(map_reply([
         ("holders", claims(info.holders)),
@@ -119,7 +124,8 @@ pub(super) async fn set_sequential(
     let mut modifiers = WriteModifiers::default();
     args[2..].chunks(2).try_for_each(|option| add_modifier(&mut modifiers, option))?;
     let node = session.login.node.with_modifiers(modifiers);
-    let (key, _) = node.put_sequential((prefix, value), None, session.port.deadline()).await.map_err(to_failure)?;
+    let (key, _) =
+        node.keys().put_sequential((prefix, value), None, session.port.deadline()).await.map_err(to_failure)?;
     Ok(RedisReply::Bytes(Bytes::copy_from_slice(key.as_bytes())))
 }
 

@@ -97,7 +97,7 @@ fn writes_with_large_replies_are_refused_while_others_stay_unread() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
         push_items(&mut client, &long_items()).await;
-        port.node.unread_reply_bytes().store(64 * MIB, std::sync::atomic::Ordering::Relaxed);
+        port.node.keys().unread_reply_bytes().store(64 * MIB, std::sync::atomic::Ordering::Relaxed);
         let refused = client.run_inline("LPOP l 150\r\nLLEN l").await;
         assert!(refused.contains("too many large replies"), "{refused}");
         assert_eq!(client.run_inline("LLEN l").await, ":150");

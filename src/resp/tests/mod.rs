@@ -69,7 +69,7 @@ pub(crate) fn with_node_and_token(shards: u32, token: ClusterToken, test: impl A
 pub(crate) fn with_request_limits(shards: u32, request_limits: RequestLimits, test: impl AsyncFnOnce(Node)) {
     let settings = NodeTuning { request_limits, ..NodeTuning::default() };
     with_configured_node(shards, ClusterToken::default(), settings, async |node| {
-        while node.request_limits() != request_limits {
+        while node.commands().request_limits() != request_limits {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         test(node).await;
@@ -87,7 +87,7 @@ fn with_configured_node(shards: u32, token: ClusterToken, settings: NodeTuning, 
         let nodes = vec![PeerAddress("m1:7401".into())];
         let request = BootstrapRequest { nodes, shards, replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
-        node.init_cluster(request, deadline).await.expect("it is free");
+        node.admin().init_cluster(request, deadline).await.expect("it is free");
         test(node).await;
     }));
 }

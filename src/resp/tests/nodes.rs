@@ -37,7 +37,7 @@ pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(Redis
         }
         let nodes = (0..count).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
         let request = BootstrapRequest { nodes, shards, replicas: 3 };
-        ports[0].node.init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
+        ports[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
         // Simulated time, in which all nodes report to each other.
         sleep(Duration::from_secs(3)).await;
         test(RedisTestNodes { network, ports }).await;
@@ -63,14 +63,14 @@ impl RedisTestNodes {
 
     /// Returns the leader of the first shard, as a replica knows it.
     pub(super) fn leader(&self, at: usize) -> usize {
-        self.ports[at].node.first_shard_route().unwrap().leader.unwrap().0 as usize - 1
+        self.ports[at].node.status().first_shard_route().unwrap().leader.unwrap().0 as usize - 1
     }
 
     /// Makes a node the leader of shards 0 and 1.
     pub(super) async fn transfer_all(&self, to: usize) {
         let node = &self.ports[to].node;
         for shard in [0, 1].map(ShardId) {
-            node.transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
+            node.admin().transfer_leader(shard, node.id(), Instant::now() + PATIENCE).await.unwrap();
         }
     }
 

@@ -10,7 +10,7 @@ use crate::config::PipelineOrder;
 
 /// Returns a key of each of the six shards.
 pub(super) fn key_of_each_shard(node: &Node) -> [String; 6] {
-    let shard_of = node.slot_to_shard_fn();
+    let shard_of = node.commands().slot_to_shard_fn();
     [1, 2, 3, 4, 5, 6].map(|shard| {
         let mut keys = (0..).map(|number| format!("key{number}"));
         keys.find(|key| shard_of(Slot::for_key_bytes(key.as_bytes())) == Some(ShardId(shard))).unwrap()
@@ -121,7 +121,7 @@ fn nothing_outlasts_a_flush_by_moving_between_shards() {
 /// Cuts off the followers of the first shard, two of five nodes. Returns its leader, and for each shard whether it has
 /// kept its majority.
 fn cut_off_a_shard(nodes: &RedisTestNodes) -> (usize, Vec<bool>) {
-    let routes = nodes.ports[0].node.routing_info().shards;
+    let routes = nodes.ports[0].node.status().routing_info().shards;
     let hosts: Vec<Vec<_>> =
         routes.iter().map(|it| it.replicas.iter().map(|node| node.0 as usize - 1).collect()).collect();
     let leader = nodes.leader(hosts[0][0]);

@@ -139,9 +139,9 @@ fn replies_too_large_for_one_batch_fail_no_command() {
 /// Returns the number of mutations in the shard of the key `{a}`.
 async fn shard_revision(port: &RedisPortState) -> u64 {
     let mut calls: Vec<RedisCall> =
-        vec![port.node.parse_call(Database::ZERO, b"GET", vec!["{a}".into()]).expect("valid")];
+        vec![port.node.commands().parse_call(Database::ZERO, b"GET", vec!["{a}".into()]).expect("valid")];
     let deadline = Instant::now() + Duration::from_secs(1);
-    let read = port.node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
+    let read = port.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
     read.expect("it serves").header.applied.0
 }
 

@@ -132,7 +132,8 @@ fn function_dumps_are_those_of_redis() {
             let found = client.run_inline(&command).await;
             assert!(found.starts_with(reply), "{command}: {found}");
         }
-        let dump: String = port.node.libraries().dump().iter().map(|byte| format!("\\x{byte:02x}")).collect();
+        let dump: String =
+            port.node.settings().libraries().dump().iter().map(|byte| format!("\\x{byte:02x}")).collect();
         let replies = client.run_inline(&format!("FUNCTION FLUSH\r\nFUNCTION RESTORE \"{dump}\"\r\nFCALL g 0")).await;
         assert_eq!(replies, "+OK +OK $-1");
     });

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::watch::tail::ChangeTail;
+use steadfast_raft::service::events::watch::tail::ChangeTail;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::io::AsyncWrite;
@@ -238,7 +238,7 @@ impl ActiveTracking {
     }
 
     fn register<'a>(&mut self, calls: impl IntoIterator<Item = &'a RedisCall>, tracks_reads: bool) {
-        let shard_of = self.port.node.slot_to_shard_fn();
+        let shard_of = self.port.node.commands().slot_to_shard_fn();
         let mut table = self.port.tracking.lock();
         for call in calls {
             let script = call.as_script().filter(|script| script.operation.is_none());

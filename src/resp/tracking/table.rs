@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::watch::tail::{ChangeTail, ChangedKeys};
+use steadfast_raft::service::events::watch::tail::{ChangeTail, ChangedKeys};
 use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::RedisCall;
@@ -122,7 +122,7 @@ impl TrackingTable {
         let (tail, task) = match keys.tail.take() {
             Some(running) => running,
             None => {
-                let tail = Arc::new(node.tail_changes()?);
+                let tail = Arc::new(node.events().tail_changes()?);
                 (Arc::clone(&tail), spawn(Arc::clone(self).follow(tail, node.clone())))
             }
         };
@@ -158,7 +158,7 @@ impl TrackingTable {
             let mut table = self.lock();
             // An aborted task may still be running, and its events must not be counted twice.
             if table.tail.as_ref().is_some_and(|(current, _)| Arc::ptr_eq(current, &tail)) {
-                let version = node.users().ok().map(|users| users.version);
+                let version = node.settings().users().ok().map(|users| users.version);
                 if std::mem::replace(&mut table.users_version, version) != version {
                     table.check_all_rights();
                 }
@@ -433,7 +433,7 @@ mod tests {
     #[test]
     fn a_change_between_a_scripts_read_and_its_reply_is_not_missed() {
         with_node(1, async |node| {
-            let capacity = RedisPortMemoryBudgets::new(&ClientMemoryPools::new(None), node.unread_reply_bytes());
+            let capacity = RedisPortMemoryBudgets::new(&ClientMemoryPools::new(None), node.keys().unread_reply_bytes());
             let (table, address) = (TrackingTable::new(&capacity.into(), None), ([127, 0, 0, 1], 1).into());
             let client = RedisClientRegistry::default().register(address, address);
             let (id, _tail) = table.add_tracker(&client, &node).unwrap();

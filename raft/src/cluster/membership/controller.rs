@@ -364,7 +364,7 @@ mod tests {
     fn replica_move_to_a_full_disk_is_rolled_back_once() {
         with_hosts(4, |hosts, _fabric| async move {
             let deadline = Instant::now() + Duration::from_secs(10);
-            let founded = hosts[0].node.init_cluster(bootstrap_request(&[0, 1, 2, 3]), deadline).await;
+            let founded = hosts[0].node.admin().init_cluster(bootstrap_request(&[0, 1, 2, 3]), deadline).await;
             founded.expect("all are free");
             let membership = |host: &SimHost| Arc::clone(&host.node.inner.membership);
             let leads = |membership: &Arc<LocalMembershipReconciler>| {

@@ -12,10 +12,11 @@ use steadfast_state::entry::session::{SessionId, SessionOperation};
 use steadfast_state::sessions::SessionTable;
 use tokio::time::{Instant, sleep};
 
+use super::Sessions;
 use crate::node::api::ForwardingMode;
 use crate::replica::Shard;
 use crate::routing::request::ShardDestination;
-use crate::service::{Node, NodeInner};
+use crate::service::NodeInner;
 
 /// So many closes share a commit across shards.
 const CONCURRENT_CLOSES_MAX: usize = 128;
@@ -64,13 +65,13 @@ impl NodeInner {
     }
 }
 
-impl Node {
+impl Sessions<'_> {
     /// Checks for expired sessions while this node leads their shard. A check is never forwarded: it vouches for its term.
-    pub(in crate::service) async fn run_expiry_checks(self) {
+    pub(crate) async fn run_expiry_checks(self) {
         loop {
             let (_, term) = self.inner.next_check_as_leader().await;
             let is_transferred = self.inner.sessions_transfer_term.load(Relaxed) == term.number;
-            let check = if is_transferred && self.has_release_0_4() {
+            let check = if is_transferred && self.node.has_release_0_4() {
                 SessionOperation::ExpireAfterTransfer(term)
             } else {
                 SessionOperation::Expire(term)
@@ -85,13 +86,13 @@ impl Node {
 
     /// Closes the expired sessions that have ephemeral keys, and those of deleted users. It may wait for other shards,
     /// which the checks must not.
-    pub(in crate::service) async fn run_session_closing(self) {
+    pub(crate) async fn run_session_closing(self) {
         loop {
             let table = self.inner.next_table_as_leader().await;
             let mut closes: Vec<_> = table.expired_with_keys().map(SessionOperation::CloseExpired).collect();
             // The users that this node knows may lack a new one, so shard 0 is asked after the sessions were read.
-            if self.users().is_ok_and(|users| table.orphans(&users).next().is_some()) {
-                match self.users_linearizable(next_deadline()).await {
+            if self.node.settings().users().is_ok_and(|users| table.orphans(&users).next().is_some()) {
+                match self.node.settings().users_linearizable(next_deadline()).await {
                     Ok(users) => closes.extend(table.orphans(&users).map(SessionOperation::Close)),
                     Err(error) => tracing::debug!(%error, "the sessions of deleted users are closed later"),
                 }
@@ -102,18 +103,18 @@ impl Node {
     }
 
     /// Has sessions forget the keys that they have lost. A session is left alone if the replicas here vouch for its keys.
-    pub(in crate::service) async fn run_key_pruning(self) {
+    pub(crate) async fn run_key_pruning(self) {
         let (mut due_at, mut due_bytes) = (Instant::now(), 0);
         loop {
             let (table, started) = (self.inner.next_table_as_leader().await, Instant::now());
-            if !self.has_release_0_4() || started < due_at && table.bytes() < due_bytes {
+            if !self.node.has_release_0_4() || started < due_at && table.bytes() < due_bytes {
                 due_bytes = due_bytes.min(table.bytes() + PRUNE_GROWTH_BYTES);
                 continue;
             }
-            let (node, table) = (&self, &table);
+            let table = &table;
             let prune = move |id| async move {
-                if !table.keys_of(id).all(|it| node.inner.is_owned_here(&it.key, id)) {
-                    node.try_with_keys(SessionOperation::PruneKeys(id)).await;
+                if !table.keys_of(id).all(|it| self.inner.is_owned_here(&it.key, id)) {
+                    self.try_with_keys(SessionOperation::PruneKeys(id)).await;
                 }
                 tokio::task::coop::consume_budget().await;
             };
@@ -125,7 +126,7 @@ impl Node {
     }
 
     /// After a failure, the next round finds the same work.
-    async fn try_with_keys(&self, operation: SessionOperation) {
+    async fn try_with_keys(self, operation: SessionOperation) {
         if let Err(error) = self.run_with_keys(operation.clone(), next_deadline()).await {
             tracing::debug!(?operation, %error, "a session was left as it is");
         }

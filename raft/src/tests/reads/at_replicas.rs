@@ -12,7 +12,7 @@ const ONE_WAY: Duration = Duration::from_millis(20);
 impl RestartableHost {
     async fn read_at_this_replica(&self, timeout: Duration) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
         let node = self.node().with_forwarding(ForwardingMode::Local);
-        node.get(test_key(), ReadConsistency::Linearizable, Instant::now() + timeout).await
+        node.keys().get(test_key(), ReadConsistency::Linearizable, Instant::now() + timeout).await
     }
 
     async fn pause_apply(&self, time: Duration) {
@@ -24,7 +24,7 @@ impl RestartableHost {
     async fn put_with_ttl(&self, ttl_ms: u64) {
         let value = Value::try_from(Bytes::from_static(b"brief")).expect("short");
         let put = WriteRequest::from(KeyCommand::Put { key: test_key(), value, ttl: Some(TtlMs(ttl_ms)) });
-        self.node().write(put, Instant::now() + PATIENCE).await.expect("it serves");
+        self.node().keys().write(put, Instant::now() + PATIENCE).await.expect("it serves");
     }
 }
 
@@ -40,7 +40,7 @@ fn replica_reads_are_linearizable_and_name_node_and_leader() {
             a.put(&number.to_string(), PATIENCE).await.expect("it leads");
             for asked in [ReadConsistency::Linearizable, ReadConsistency::Lease] {
                 let node = at.node().with_forwarding(ForwardingMode::Local);
-                let read = node.get(test_key(), asked, Instant::now() + PATIENCE).await;
+                let read = node.keys().get(test_key(), asked, Instant::now() + PATIENCE).await;
                 let read = read.expect("the leader is in touch");
                 assert_eq!(value_text(&read), number.to_string(), "a write that was acknowledged");
                 assert_eq!(read.header.node, at.node().inner.ctx.node_id());

@@ -86,7 +86,7 @@ impl RestartableHost {
     pub(super) async fn put(&self, value: &str, timeout: Duration) -> Result<ShardResponse<WriteResult>, RequestError> {
         let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
         let put = WriteRequest::from(KeyCommand::Put { key: test_key(), value, ttl: None });
-        self.node().write(put, Instant::now() + timeout).await
+        self.node().keys().write(put, Instant::now() + timeout).await
     }
 
     /// Reads the key at this very node: its value, and what that promises.
@@ -95,7 +95,7 @@ impl RestartableHost {
         consistency: ReadConsistency,
         timeout: Duration,
     ) -> Result<(String, FreshnessGuarantee), RequestError> {
-        let response = self.node().get(test_key(), consistency, Instant::now() + timeout).await?;
+        let response = self.node().keys().get(test_key(), consistency, Instant::now() + timeout).await?;
         let value = |found: &FoundKey| found.string_value().map(|value| value.as_bytes().to_vec());
         let text = response.body.as_ref().and_then(value).map(String::from_utf8);
         let text = text.transpose().expect("what was put");
@@ -129,7 +129,7 @@ pub(super) fn with_lease_cluster<F: Future<Output = ()>>(
             machine.start().await;
         }
         let one = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2]) };
-        let founded = machines[0].node().init_cluster(one, Instant::now() + PATIENCE);
+        let founded = machines[0].node().admin().init_cluster(one, Instant::now() + PATIENCE);
         founded.await.expect("all are free");
         machines[0].put("old", PATIENCE).await.expect("it serves");
         // Whoever leads stands first from now on.
@@ -432,9 +432,9 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
 
     with_lease_cluster([LEASE; 3], |[a, _b, _c], _| async move {
         let run = async |name: &str, word: String| {
-            let call = a.node().parse_call(Database::ZERO, name.as_bytes(), vec!["set".into(), word.into()]);
+            let call = a.node().commands().parse_call(Database::ZERO, name.as_bytes(), vec!["set".into(), word.into()]);
             let (mut calls, deadline) = (vec![call.expect("it is right")], Instant::now() + PATIENCE);
-            let response = a.node().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
+            let response = a.node().keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
             Ok(response.body[0].clone())
         };
         let draw = async |count: usize| run("SRANDMEMBER", format!("-{count}")).await;
@@ -448,9 +448,9 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
         // Few items, and many bytes.
         let member = Bytes::from(vec![b'm'; limits::QUICK_BYTES_MAX]);
         let large = async |name: &[u8], words: &[Bytes]| {
-            let call = a.node().parse_call(Database::ZERO, name, [&["large".into()], words].concat());
+            let call = a.node().commands().parse_call(Database::ZERO, name, [&["large".into()], words].concat());
             let (mut calls, deadline) = (vec![call.expect("it is right")], Instant::now() + PATIENCE);
-            let response = a.node().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
+            let response = a.node().keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
             Ok(response.body[0].clone())
         };
         assert_eq!(large(b"SADD", std::slice::from_ref(&member)).await, Ok(RedisReply::Integer(1)));
@@ -465,11 +465,15 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
         // Of many calls those are answered that come before a long one, or before all have looked at too much.
         for (counts, answered) in [(vec![20; 100], 100), (vec![1, long, 1], 1), (vec![short / 2; 9], 2)] {
             let call = |count| {
-                a.node().parse_call(Database::ZERO, b"SRANDMEMBER", vec!["set".into(), format!("-{count}").into()])
+                a.node().commands().parse_call(
+                    Database::ZERO,
+                    b"SRANDMEMBER",
+                    vec!["set".into(), format!("-{count}").into()],
+                )
             };
             let mut calls = counts.into_iter().map(|count| call(count).expect("it is right")).collect();
             let response =
-                a.node().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;
+                a.node().keys().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;
             assert_eq!(response.expect("none waits").body.len(), answered);
         }
     });

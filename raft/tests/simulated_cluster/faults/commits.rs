@@ -56,7 +56,7 @@ enum CommitStrike {
 impl CommitStep {
     /// Returns a number that grows when a commit reaches this step.
     fn progress(self, coordinator: &Node) -> Option<u64> {
-        let meta = || coordinator.status().shards.into_iter().find(|it| it.shard == ShardId::META);
+        let meta = || coordinator.status().cluster().shards.into_iter().find(|it| it.shard == ShardId::META);
         match self {
             Self::Any => None,
             Self::Preparing => Some(read_metric(coordinator, "cross_shard_hold_seconds_count")),
@@ -67,7 +67,7 @@ impl CommitStep {
 }
 
 pub(super) fn read_metric(node: &Node, name: &str) -> u64 {
-    let metrics = node.render_metrics();
+    let metrics = node.status().render_metrics();
     let line = metrics.lines().find_map(|line| line.split_once(name)?.1.strip_prefix(' ')?.parse().ok());
     line.expect("it is a metric")
 }
@@ -165,7 +165,7 @@ impl FaultInjector {
 
     async fn take_snapshot(&self, led: &StableLeadership) {
         let Some(node) = self.machine(led.leader).node() else { return };
-        let taken = node.take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT).await;
+        let taken = node.admin().take_snapshot(led.shard, Instant::now() + STEP_TIMEOUT).await;
         self.add_note(&format!("the snapshot is of {:?}", taken.map(|position| position.index)));
     }
 }

@@ -230,7 +230,7 @@ impl FaultInjector {
 
     /// Isolates the leader of a random shard, as this machine knows it.
     fn isolate_leader(&mut self, machine: usize) {
-        let status = self.machine(machine).node().map(|node| node.status());
+        let status = self.machine(machine).node().map(|node| node.status().cluster());
         let shards = status.map(|status| status.shards).unwrap_or_default();
         if shards.is_empty() {
             return self.isolate(&[machine]);

@@ -51,12 +51,13 @@ impl FaultInjector {
     async fn request_random_change(&mut self) {
         let asked = self.random.random_range(0..self.machine_count());
         let Some(process) = self.machine(asked).process() else { return };
-        let nodes: Vec<NodeId> = process.node.status().nodes.iter().map(|it| it.node).collect();
+        let nodes: Vec<NodeId> = process.node.status().cluster().nodes.iter().map(|it| it.node).collect();
         if nodes.is_empty() {
             return;
         }
         let node = nodes[self.random.random_range(0..nodes.len())];
-        let is_new = |machine: &&SimMachine| machine.node().is_some_and(|node| node.status().member.is_none());
+        let is_new =
+            |machine: &&SimMachine| machine.node().is_some_and(|node| node.status().cluster().member.is_none());
         let new = self.cluster.machines.iter().find(is_new).map(|machine| peer_address(machine.index));
         let wish = match (self.random.random_range(0..10), new) {
             (0..4, Some(peer)) => MembershipChangeRequest::Add { peer },
@@ -71,7 +72,7 @@ impl FaultInjector {
     async fn request_change(&self, process: &SimProcess, wish: &MembershipChangeRequest) {
         self.add_note(&format!("an operator asks m{} for {wish:?}", process.machine + 1));
         let deadline = Instant::now() + PATIENCE;
-        let asking = async { process.node.begin_membership_change(wish, "an operator", None, deadline).await };
+        let asking = async { process.node.admin().begin_membership_change(wish, "an operator", None, deadline).await };
         let response = timeout(2 * PATIENCE, process.freezer.clone().run(asking)).await;
         let told = match response {
             Ok(Ok(begun)) => format!("operation {} begins", begun.operation),

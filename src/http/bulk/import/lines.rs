@@ -150,7 +150,7 @@ impl ImportLine {
             Self::MoreItems(key, items, _) => items.check_size(key, limits),
             Self::Manifest(_) | Self::Cursor | Self::End(_) | Self::Blank => Ok(()),
         };
-        checked.map_err(|why| ErrorCode::TooLarge.with_detail(why + node.request_limits_hint()))
+        checked.map_err(|why| ErrorCode::TooLarge.with_detail(why + node.commands().request_limits_hint()))
     }
 }
 

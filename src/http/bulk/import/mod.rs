@@ -152,7 +152,8 @@ fn handle_for(node: &Node, params: &ImportParams) -> Result<Node, Box<Problem>> 
     }
     // This is all that tells the imports of release 0.3's restore from others.
     let is_unnamed = is_admin && params.first_line == 2 && !params.if_absent;
-    Ok(node.for_restore(params.restore_attempt.or_else(|| node.unnamed_restore_attempt().filter(|_| is_unnamed))))
+    Ok(node
+        .for_restore(params.restore_attempt.or_else(|| node.admin().unnamed_restore_attempt().filter(|_| is_unnamed))))
 }
 
 fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
@@ -229,7 +230,7 @@ impl ImportJob<'_> {
             let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
             let line = lines::parse_line(&text, self.params.db)?;
-            line.check_size(self.node, self.node.request_limits_for(text.len(), deadline).await)?;
+            line.check_size(self.node, self.node.commands().request_limits_for(text.len(), deadline).await)?;
             let taken = self.validate_line_into_action(line)?;
             self.lines_read += 1;
             match taken {
@@ -255,7 +256,7 @@ impl ImportJob<'_> {
         if let ImportLine::Put(ImportRecord { key, .. }) | ImportLine::MoreItems(key, ..) = &line {
             let refuse =
                 |why: KeyError| ErrorCode::BadKey.with_hint(why.to_string(), "raise that setting on this node");
-            self.node.check_key_size(key.as_bytes()).map_err(refuse)?;
+            self.node.commands().check_key_size(key.as_bytes()).map_err(refuse)?;
         }
         match line {
             ImportLine::Manifest(manifest) if first => match manifest.unreadable() {
@@ -368,9 +369,9 @@ impl ImportJob<'_> {
     }
 
     fn shutdown_error(&self) -> Box<Problem> {
-        let node = self.node.status().member.map_or_else(NodeId::default, |(_, node)| node);
+        let node = self.node.status().cluster().member.map_or_else(NodeId::default, |(_, node)| node);
         let error = RequestError::NotApplied(RequestRefusal::Stopping { node });
-        self.error_with_progress(*request_error_to_problem(&error, ReadOrWrite::Write, &self.node.status()))
+        self.error_with_progress(*request_error_to_problem(&error, ReadOrWrite::Write, &self.node.status().cluster()))
     }
 }
 
@@ -451,7 +452,7 @@ fn group_by_shard(
     keys: impl Iterator<Item = ImportWinningLineForKey>,
     if_absent: bool,
 ) -> Vec<Vec<ImportWinningLineForKey>> {
-    let shard_of = node.slot_to_shard_fn();
+    let shard_of = node.commands().slot_to_shard_fn();
     let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for line in keys {
         let key = line.put.key.as_bytes();
@@ -510,7 +511,7 @@ mod tests {
             assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
             let more = r#"{"key": "gone", "type": "set", "items": ["2"], "more": true}"#;
             send("/v1/import?first_line=2", more).await.unwrap();
-            let keys = node.count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
+            let keys = node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await.unwrap();
             assert_eq!(keys, 1, "nothing is left of a collection whose first items are gone");
         });
     }
@@ -527,7 +528,10 @@ mod tests {
                 let draining = DrainSignal::new(phase.subscribe(), None);
                 Box::pin(run_import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await.unwrap();
                 for keys in keys {
-                    assert_eq!(node.count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await, Ok(keys));
+                    assert_eq!(
+                        node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await,
+                        Ok(keys)
+                    );
                     sleep(keys.try_into().map(|it: u32| it * Duration::from_secs(10)).unwrap()).await;
                 }
             }

@@ -113,7 +113,7 @@ impl ImportWriter<'_> {
         let (ImportRecord { key, expiry, .. }, mut in_part) = (record, appends);
         // All earlier fields of a hash may have expired, while later ones live.
         let may_be_empty = items.iter().any(|it| it.kind() == ValueType::Hash && (appends || it.has_field_deadlines()));
-        let lead_ms = self.node.log_time_lead_ms(key.as_bytes());
+        let lead_ms = self.node.keys().log_time_lead_ms(key.as_bytes());
         let (mut lines, mut adds) = (items.iter(), VecDeque::new());
         loop {
             if adds.is_empty() {
@@ -123,7 +123,7 @@ impl ImportWriter<'_> {
             let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
             let mut calls = vec![call_on(key, if in_part { "EXISTS" } else { "DEL" }, [])];
             for call in adds.drain(..count_for_one_request(&adds)) {
-                let call = self.node.validate_call(call.db, call.operation, call.args);
+                let call = self.node.commands().validate_call(call.db, call.operation, call.args);
                 calls.push(call.map_err(|why| items_refused(&why, in_part))?);
             }
             // Set each time: if the key expires midway, the rest must not live forever.
@@ -153,13 +153,13 @@ impl ImportWriter<'_> {
     /// Returns a time of the wall clock as the argument of a command on `key`.
     fn log_time_of(self, key: &Key, wall_ms: u64) -> Bytes {
         let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
-        wall_ms.saturating_add(self.node.log_time_lead_ms(key.as_bytes())).max(1).to_string().into()
+        wall_ms.saturating_add(self.node.keys().log_time_lead_ms(key.as_bytes())).max(1).to_string().into()
     }
 
     /// Backs off while the node is overloaded, because imports have the lowest priority.
     async fn write(self, mut request: WriteRequest) -> Result<ShardResponse<WriteResult>, RequestError> {
         loop {
-            match Box::pin(self.node.write(&mut request, self.deadline)).await {
+            match Box::pin(self.node.keys().write(&mut request, self.deadline)).await {
                 Err(RequestError::NotApplied(RequestRefusal::Overloaded { .. } | RequestRefusal::LogFull { .. }))
                     if Instant::now() + BUSY_PAUSE < self.deadline =>
                 {
@@ -172,7 +172,7 @@ impl ImportWriter<'_> {
 
     fn to_store_error(self, error: &RequestError, is_partial: bool) -> ImportStoreError {
         ImportStoreError {
-            problem: request_error_to_problem(error, ReadOrWrite::Write, &self.node.status()),
+            problem: request_error_to_problem(error, ReadOrWrite::Write, &self.node.status().cluster()),
             is_partial,
         }
     }

@@ -23,7 +23,8 @@ const SHARD: ShardId = ShardId(1);
 /// Runs `test` on a cluster whose nodes have known each other for long.
 fn with_stable_cluster<F: Future<Output = ()>>(test: impl FnOnce(Vec<SimHost>, SimNetwork) -> F) {
     with_hosts(3, |hosts, fabric| async move {
-        let founded = hosts[0].node.init_cluster(bootstrap_request(&[0, 1, 2]), Instant::now() + PATIENCE).await;
+        let founded =
+            hosts[0].node.admin().init_cluster(bootstrap_request(&[0, 1, 2]), Instant::now() + PATIENCE).await;
         founded.expect("all are free");
         sleep(PATIENCE).await;
         test(hosts, fabric).await;
@@ -47,7 +48,7 @@ async fn wait_for_leader(host: &SimHost, node: impl Fn(u32) -> bool) -> Duration
 }
 
 async fn transfer_leader(host: &SimHost, to: u32) -> Result<(), LeaderTransferError> {
-    host.node.transfer_leader(SHARD, NodeId(to), Instant::now() + PATIENCE).await
+    host.node.admin().transfer_leader(SHARD, NodeId(to), Instant::now() + PATIENCE).await
 }
 
 fn transfer_refused(why: LeaderTransferRefusal) -> Result<(), LeaderTransferError> {
@@ -85,7 +86,7 @@ fn leadership_returns_to_the_preferred_node_without_an_operator_choice() {
 #[test]
 fn transfer_to_an_ineligible_node_is_refused() {
     with_stable_cluster(|hosts, fabric| async move {
-        let unknown = hosts[1].node.transfer_leader(ShardId(99), NodeId(1), Instant::now()).await;
+        let unknown = hosts[1].node.admin().transfer_leader(ShardId(99), NodeId(1), Instant::now()).await;
         assert_eq!(unknown, Err(LeaderTransferError::NoShard { shard: ShardId(99) }));
         assert_eq!(transfer_leader(&hosts[1], 9).await, Err(LeaderTransferError::NoNode { node: NodeId(9) }));
         assert_eq!(transfer_leader(&hosts[0], 1).await, Ok(()));
@@ -188,7 +189,7 @@ async fn max_latency_during_transfers(hosts: &[SimHost]) -> Duration {
             let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
                 let began = Instant::now();
-                let written = node.write(put_command(&key, number), began + PATIENCE).await;
+                let written = node.keys().write(put_command(&key, number), began + PATIENCE).await;
                 written.expect("nothing fails");
                 longest = longest.max(began.elapsed());
             }

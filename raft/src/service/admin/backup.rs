@@ -1,0 +1,87 @@
+//! Streams a [backup](crate::backup) of a consistent cut, from views at the shards' leaders.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_state::entry::meta::MetaCommand;
+use tokio::time::Instant;
+
+use super::Admin;
+use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
+use crate::node::api::RequestError;
+use crate::service::keys::views::{CollectionViewError, WholeShardView};
+
+/// For the views that are not being read yet.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub struct BackupStream {
+    encoder: BackupEncoder,
+    /// Blocks that come before any more content.
+    due: VecDeque<BackupBlock>,
+    /// The first is being read.
+    views: VecDeque<WholeShardView>,
+    kept_alive_at: Instant,
+}
+
+impl Admin<'_> {
+    /// Fixes the instant of a backup. The caller must be an administrator.
+    pub async fn begin_backup(self, deadline: Instant) -> Result<BackupStream, RequestError> {
+        self.node.check_release_0_3(deadline).await?;
+        loop {
+            let cut = self.inner.router.cut_all_shards(deadline).await?;
+            // Until an upgrade ends, the former release can restore the file.
+            let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
+            let limits =
+                (ReleaseVersion::V0_4 <= release).then(|| BackupBlock::MemoryLimits(self.memory_limits_of_nodes()));
+            let header = BackupHeader {
+                cluster: self.node.cluster_id().unwrap_or_default(),
+                release,
+                taken_at: cut.iter().map(|(_, ticket)| ticket.time).max().unwrap_or_default(),
+                shards: u32::try_from(cut.len()).expect("their number is bounded"),
+            };
+            match try_join_all(cut.into_iter().map(|held| self.node.keys().open_shard_view(held))).await {
+                Ok(views) => {
+                    let first = views.first().map(|view| BackupBlock::Shard(view.summary));
+                    let due = std::iter::once(BackupBlock::Header(header)).chain(limits).chain(first).collect();
+                    let (encoder, kept_alive_at) = (BackupEncoder::default(), Instant::now());
+                    return Ok(BackupStream { encoder, due, views: views.into(), kept_alive_at });
+                }
+                Err(error) => tracing::info!(%error, "a leader has lost its part of a backup, which begins again"),
+            }
+        }
+    }
+
+    /// Records that a backup is safely stored, which only its client knows.
+    pub async fn record_backup(self, taken_at: LogTime, deadline: Instant) -> Result<(), RequestError> {
+        self.node.check_release_0_3(deadline).await?;
+        // A time in the future would hide all later backups.
+        let command = MetaCommand::BackupStored(taken_at.min(LogTime(self.node.wall_ms())));
+        self.inner.router.change_map(command, deadline).await.map(drop)
+    }
+}
+
+impl BackupStream {
+    /// Returns the next bytes of the file. `None`: it is complete.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, CollectionViewError> {
+        if KEEP_ALIVE_INTERVAL < self.kept_alive_at.elapsed() {
+            try_join_all(self.views.iter().skip(1).map(WholeShardView::keep_alive)).await?;
+            self.kept_alive_at = Instant::now();
+        }
+        let block = match (self.due.pop_front(), self.views.front_mut()) {
+            (Some(block), _) => block,
+            (None, None) => return Ok(None),
+            (None, Some(view)) => match view.next_page().await? {
+                Some(page) => BackupBlock::Content(page),
+                None => {
+                    self.views.pop_front();
+                    self.views.front().map_or(BackupBlock::End, |view| BackupBlock::Shard(view.summary))
+                }
+            },
+        };
+        Ok(Some(self.encoder.encode(&block)))
+    }
+}

@@ -1,0 +1,157 @@
+//! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
+use steadfast_state::entry::membership::MembershipOperationStep;
+use steadfast_state::entry::meta::MetaCommand;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Node, NodeInner};
+use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, to_membership_change_error};
+use crate::cluster::membership::progress::MembershipOperationProgress;
+use crate::cluster::placement::plan;
+use crate::cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
+use crate::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster, ReplicaStateHash};
+use crate::node::leaders::transfer::LeaderTransferError;
+use crate::node::replicas::snapshot::SnapshotRequestError;
+
+pub mod backup;
+pub mod restore;
+
+/// Maximum replans of a request after concurrent map changes.
+const REPLAN_ATTEMPTS_MAX: usize = 8;
+
+/// Does an operator's work: bootstrap, membership changes, leader transfers, snapshots, backups and restores.
+#[derive(Clone, Copy, Debug)]
+pub struct Admin<'a> {
+    node: &'a Node,
+    inner: &'a NodeInner,
+}
+
+impl Node {
+    pub fn admin(&self) -> Admin<'_> {
+        Admin { node: self, inner: &self.inner }
+    }
+}
+
+impl Admin<'_> {
+    /// Creates a cluster of the listed nodes, which include this one, or resumes an earlier call.
+    pub async fn init_cluster(
+        self,
+        request: BootstrapRequest,
+        deadline: Instant,
+    ) -> Result<BootstrappedCluster, BootstrapError> {
+        self.inner.bootstrap.init_cluster(request, deadline).await
+    }
+
+    /// Plans a request without beginning it. `planned`: as in [`Admin::begin_membership_change`].
+    pub async fn plan_membership_change(
+        self,
+        asked: &MembershipChangeRequest,
+        planned: Option<SlotMapEpoch>,
+        deadline: Instant,
+    ) -> Result<PlacementPlan, MembershipChangeError> {
+        let (_, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
+        Ok(plan)
+    }
+
+    /// Begins a request if its plan is safe. `by`: who asks, and why. `planned`: the version of the
+    /// map whose plan the operator saw; on any other version nothing begins.
+    pub async fn begin_membership_change(
+        self,
+        asked: &MembershipChangeRequest,
+        by: &str,
+        planned: Option<SlotMapEpoch>,
+        deadline: Instant,
+    ) -> Result<MembershipOperationProgress, MembershipChangeError> {
+        for _ in 0..REPLAN_ATTEMPTS_MAX {
+            let (request, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
+            if !plan.blocked.is_empty() {
+                return Err(MembershipChangeError::Unsafe(plan));
+            }
+            let history_max = limits::OPERATIONS_KEPT_MAX;
+            let decision = MembershipOperationStep::Begin { request, requested_by: by.to_owned(), history_max };
+            let command = MetaCommand::Decide { at: plan.map_version, decision: Box::new(decision) };
+            let begun = self.inner.router.change_map(command, deadline).await;
+            let (version, changed) = begun.map_err(|error| to_membership_change_error(&error))?;
+            if changed {
+                return self.operation_progress(MembershipOperationId(version.0)).ok_or_else(|| {
+                    MembershipChangeError::Unknown(format!("operation {version} has probably started"))
+                });
+            }
+        }
+        Err(MembershipChangeError::Unavailable(
+            "the cluster map keeps changing; nothing was started; try again in a moment".into(),
+        ))
+    }
+
+    /// Ends a held upgrade, after which no node can go back. Returns the release in effect.
+    pub async fn finish_upgrade(self, deadline: Instant) -> Result<ReleaseVersion, MembershipChangeError> {
+        self.node.cluster_id().ok_or(MembershipChangeError::NoCluster)?;
+        self.inner.membership.finish_upgrade(deadline).await
+    }
+
+    /// Returns the recent operations, oldest first, as far as this node knows.
+    pub fn membership_operations(self) -> Vec<MembershipOperationProgress> {
+        let inner = self.inner;
+        let table = inner.ctx.routing_table();
+        let records = table.cluster_map().operations();
+        // It is the same for all of them, and takes a while to find out.
+        let ahead = inner.membership.remaining_work(table.cluster_map(), records.values());
+        records
+            .iter()
+            .map(|(id, record)| inner.membership.build_progress(table.cluster_map(), *id, record, &ahead))
+            .collect()
+    }
+
+    /// Returns how far an operation has come, as far as this node knows.
+    pub fn operation_progress(self, operation: MembershipOperationId) -> Option<MembershipOperationProgress> {
+        self.inner.membership.operation_progress(self.inner.ctx.routing_table().cluster_map(), operation)
+    }
+
+    /// Returns the changes of shards' members that are still to begin, as far as this node knows.
+    pub fn pending_placement_changes(self) -> Vec<PlannedReplicaMove> {
+        plan::remaining_changes(
+            self.inner.ctx.routing_table().cluster_map(),
+            &self.inner.monitor.placement_observations(),
+        )
+        .0
+    }
+
+    /// Makes `to` the leader of `shard`. Balancing leaves it there for
+    /// [`limits::MANUAL_LEADER_HOLD`], or until that leader's term ends.
+    pub async fn transfer_leader(
+        self,
+        shard: ShardId,
+        to: NodeId,
+        deadline: Instant,
+    ) -> Result<(), LeaderTransferError> {
+        self.inner.leaders.transfer_leader(shard, to, deadline).await
+    }
+
+    /// Snapshots the local replica and compacts its log. Returns the last entry covered.
+    pub async fn take_snapshot(self, shard: ShardId, deadline: Instant) -> Result<LogPosition, SnapshotRequestError> {
+        let replica = self.inner.replicas.get(shard).ok_or(SnapshotRequestError::NoReplica { shard })?;
+        if replica.read_applied_state().position.is_none() {
+            return Err(SnapshotRequestError::NothingApplied { shard });
+        }
+        let mut asked = replica.request_snapshot().ok_or(SnapshotRequestError::Overloaded { shard })?;
+        match timeout_at(deadline, &mut asked.saved).await {
+            Ok(Ok(Ok(position))) => Ok(position),
+            Ok(Ok(Err(why))) => Err(SnapshotRequestError::Failed { shard, why: why.to_string() }),
+            Ok(Err(_stopped)) => Err(SnapshotRequestError::Failed { shard, why: "the replica stopped".into() }),
+            Err(_elapsed) if asked.has_begun() => Err(SnapshotRequestError::StillRunning { shard }),
+            Err(_elapsed) => Err(SnapshotRequestError::StillQueued { shard }),
+        }
+    }
+
+    pub async fn state_hash(self, shard: ShardId) -> Option<ReplicaStateHash> {
+        let content = self.inner.replicas.get(shard)?.read_applied_state().clone();
+        let thread = self.inner.ctx.io.snapshots.io_thread_mode();
+        let hashed = thread.run(move || {
+            let applied = content.position;
+            Ok::<_, std::io::Error>(ReplicaStateHash { shard, applied, hash: content.state.content_hash() })
+        });
+        hashed.await.ok()
+    }
+}

@@ -1,0 +1,48 @@
+//! The limits on the size of keys, values and requests that are in force.
+
+use steadfast_codec::limits::{self, RequestLimits};
+use steadfast_codec::types::{KeyError, ReleaseVersion};
+use tokio::time::Instant;
+
+use super::Commands;
+
+impl Commands<'_> {
+    pub fn check_key_size(self, name: &[u8]) -> Result<(), KeyError> {
+        if name.len() <= self.node.tuning().key_bytes_max {
+            Ok(())
+        } else {
+            Err(KeyError::OverSetting { bytes: name.len() })
+        }
+    }
+
+    /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
+    pub fn exceeding_limit_aborts_txn(self) -> bool {
+        ReleaseVersion::V0_3 <= self.node.cluster_release()
+    }
+
+    /// Returns the limits in force: the settings, once all nodes run 0.3.
+    pub fn request_limits(self) -> RequestLimits {
+        self.request_limits_at(self.node.cluster_release())
+    }
+
+    /// Returns them for a value of `bytes`. If that needs the settings, a new cluster gets time to record its release.
+    pub async fn request_limits_for(self, bytes: usize, deadline: Instant) -> RequestLimits {
+        if (limits::VALUE_BYTES_MAX + 1..=self.node.tuning().request_limits.import_line_bytes_max()).contains(&bytes)
+            && self.node.cluster_id().is_some()
+        {
+            // Without a release the lower limits hold, and their refusal says why.
+            drop(Box::pin(self.inner.router.wait_for_redis_capable_release(deadline)).await);
+        }
+        self.request_limits()
+    }
+
+    pub(super) fn request_limits_at(self, release: ReleaseVersion) -> RequestLimits {
+        if release < ReleaseVersion::V0_3 { RequestLimits::V0_2 } else { self.node.tuning().request_limits }
+    }
+
+    /// Returns what to add to the refusal of a large request, if the settings are not in force yet.
+    pub fn request_limits_hint(self) -> &'static str {
+        let is_upgrading = self.node.cluster_release() < ReleaseVersion::V0_3;
+        if is_upgrading { "; the limits of release 0.2 hold until all nodes run 0.3" } else { "" }
+    }
+}

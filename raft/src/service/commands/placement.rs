@@ -1,0 +1,120 @@
+//! Which shards a call needs, and whether it may use several.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use steadfast_codec::types::{ReleaseVersion, ShardId, Slot};
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::request::WriteRequest;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Commands;
+use crate::node::api::ForwardingMode;
+use crate::node::context::RoutingTable;
+
+/// Most scripts of which a node remembers that they have crossed shards.
+const CROSSING_SCRIPTS_MAX: usize = 10_000;
+
+/// Which shards a call needs, as far as that is known before it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallPlacement {
+    /// `None`: the slot map is not known yet.
+    Shard(Option<ShardId>),
+    /// Its keys span shards, or it is a script that has needed other shards than that of its keys.
+    SeveralShards,
+}
+
+/// The scripts that have ever needed other shards, by a hash of their source. No guarantee depends on it.
+#[derive(Debug, Default)]
+pub(crate) struct CrossingScripts(Mutex<BTreeSet<u64>>);
+
+fn script_hash(call: &RedisCall) -> Option<u64> {
+    call.as_script().map(|script| xxh3_64(script.text))
+}
+
+/// Returns which shard owns a key: shard 0 while the map is not known.
+pub(crate) fn owners(table: Arc<RoutingTable>) -> impl Fn(&[u8]) -> ShardId {
+    move |key| table.shard_for_slot(Slot::for_key_bytes(key)).unwrap_or(ShardId::META)
+}
+
+impl Commands<'_> {
+    /// Returns which shard should own each slot, as of now. None does while the map is not known.
+    pub fn slot_to_shard_fn(self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
+        let table = self.inner.ctx.routing_table();
+        move |slot| table.shard_for_slot(slot)
+    }
+
+    /// Whether a request may have keys of any slots: on one shard, or once all nodes run 0.3. False for clients that
+    /// route by slot themselves.
+    pub fn allows_cross_slot(self) -> bool {
+        // A new cluster has yet to record its release. The request waits for that, and is checked again.
+        self.node.forwarding == ForwardingMode::Proxy
+            && (self.node.cluster_release() != ReleaseVersion::V0_2 || self.has_one_shard())
+    }
+
+    /// Returns what to add to the refusal of keys in several slots.
+    pub fn cross_slot_hint(self) -> &'static str {
+        match self.node.forwarding {
+            ForwardingMode::Proxy => "; keys of any slots work together once all nodes run 0.3",
+            ForwardingMode::Redirect | ForwardingMode::Local => "",
+        }
+    }
+
+    pub fn has_one_shard(self) -> bool {
+        // Shard 0 has no keys.
+        self.inner.ctx.with_cluster_map(|map| map.shards().len() == 2)
+    }
+
+    /// Whether calls for different shards can run together, so that any script may use several.
+    pub fn can_cross_shards(self) -> bool {
+        self.allows_cross_slot() && !self.has_one_shard()
+    }
+
+    /// Returns what places calls, as of now.
+    pub fn call_placement_fn(self) -> impl Fn(&RedisCall, Slot) -> CallPlacement {
+        let (table, may_cross) = (self.inner.ctx.routing_table(), self.can_cross_shards());
+        let owner_of = owners(Arc::clone(&table));
+        move |call, slot| {
+            let names_several = || call.keys().nth(1).is_some() && call.only_shard(&owner_of).is_none();
+            let has_crossed = || script_hash(call).is_some_and(|it| self.inner.crossing_scripts.0.lock().contains(&it));
+            if may_cross && (names_several() || has_crossed()) {
+                CallPlacement::SeveralShards
+            } else {
+                CallPlacement::Shard(table.shard_for_slot(slot))
+            }
+        }
+    }
+
+    /// Returns the shards, shard 0 among them, that cannot serve by the deadline.
+    pub async fn unavailable_shards(self, deadline: Instant) -> BTreeSet<ShardId> {
+        let shards: Vec<_> = self.inner.ctx.with_cluster_map(|map| map.shards().keys().copied().collect());
+        let probes = join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await;
+        shards.into_iter().zip(probes).filter(|(_, probe)| probe.is_err()).map(|(shard, _)| shard).collect()
+    }
+
+    /// Whether these keys are on several shards, or the patterns of these calls may name keys that are.
+    pub fn spans_shards<'a>(
+        self,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+        mut calls: impl Iterator<Item = &'a RedisCall>,
+    ) -> bool {
+        let (Some(first), Some(second)) = (keys.next(), keys.next()) else { return false };
+        let owner_of = owners(self.inner.ctx.routing_table());
+        let shard = owner_of(first);
+        std::iter::once(second).chain(keys).any(|key| owner_of(key) != shard)
+            || calls.any(RedisCall::has_patterns_across_slots) && !self.has_one_shard()
+    }
+
+    /// Notes that a batch has begun on one shard, and that one of its scripts needs others.
+    pub(crate) fn note_rerouted_scripts(self, batch: &WriteRequest) {
+        self.inner.router.coordinator.stats.rerouted_scripts.inc();
+        let mut known = self.inner.crossing_scripts.0.lock();
+        if CROSSING_SCRIPTS_MAX <= known.len() {
+            known.clear();
+        }
+        known.extend(batch.calls().filter_map(script_hash));
+    }
+}

@@ -1,0 +1,272 @@
+//! Redis's keyspace notifications. While they are on, each node watches all shards and publishes their events to its
+//! own subscribers, so no message is relayed and a change of leader loses none.
+//!
+//! ```text
+//!   CONFIG SET --> setting ==== version u64 | flags as text ====> each other node: at once, then each second
+//!   watch of each shard --> Redis's names of the event --> subscribers here
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. Connected nodes agree on the setting: the highest version wins. It is in memory only, as in Redis.
+//! 2. A node confirms the setting once its watches are open, so the next write is notified.
+//! 3. A shard without a leader delays only its own notifications.
+
+use std::fmt::{self, Write};
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use steadfast_codec::types::{GroupId, ShardId};
+use steadfast_codec::{ByteSource, DecodeError, limits};
+use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{PubSubBroker, SubscriptionKind};
+use crate::service::events::Events;
+use crate::service::events::watch::{PrefixWatch, WatchEventOrGap};
+use crate::sys::runtime::watch;
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::peer::PeerHandle;
+
+mod names;
+
+#[derive(Debug, Default)]
+pub(super) struct KeyspaceNotifications {
+    setting: watch::LatestValueSender<VersionedNotifyFlags>,
+    is_watching: watch::LatestValueSender<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct VersionedNotifyFlags {
+    /// At least the wall clock when it was made. 0: it was never set.
+    version: u64,
+    flags: NotifyFlags,
+}
+
+impl VersionedNotifyFlags {
+    fn encode(self) -> Bytes {
+        [&self.version.to_be_bytes(), self.flags.to_string().as_bytes()].concat().into()
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
+        let version = body.read()?;
+        let flags = NotifyFlags::parse(&body).map_err(|error| DecodeError::Invalid(error.to_string()))?;
+        Ok(Self { version, flags })
+    }
+}
+
+impl KeyspaceNotifications {
+    fn setting(&self) -> VersionedNotifyFlags {
+        *self.setting.borrow()
+    }
+
+    async fn wait_for_setting(&self, holds: impl FnMut(&VersionedNotifyFlags) -> bool) {
+        self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
+    }
+
+    /// Waits until notifications are off, and says so before they can be switched on again.
+    async fn wait_until_disabled(&self) {
+        loop {
+            self.wait_for_setting(|setting| !setting.flags.is_enabled()).await;
+            let setting = self.setting.borrow();
+            if !setting.flags.is_enabled() {
+                self.is_watching.send_replace(false);
+                return;
+            }
+        }
+    }
+
+    /// Adopts a setting unless it has a newer one, and waits until it is in effect.
+    async fn adopt_setting(&self, setting: VersionedNotifyFlags) {
+        self.setting.send_modify(|current| *current = setting.max(*current));
+        let (is_on, mut is_watching) = (self.setting().flags.is_enabled(), self.is_watching.subscribe());
+        let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
+        if timeout(limits::NOTIFY_SETTING_TIMEOUT, in_effect).await.is_err() {
+            tracing::debug!("notify-keyspace-events is not in effect yet");
+        }
+    }
+}
+
+impl Events<'_> {
+    pub fn notify_flags(self) -> NotifyFlags {
+        self.inner.channels.notifications.setting().flags
+    }
+
+    /// Sets `notify-keyspace-events` at all nodes. Those that cannot be reached get it when they can.
+    pub async fn set_notify_flags(self, flags: NotifyFlags) {
+        let notifications = &self.inner.channels.notifications;
+        let version = self.node.wall_ms().max(notifications.setting().version.saturating_add(1));
+        let setting = VersionedNotifyFlags { version, flags };
+        join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
+    }
+}
+
+/// Spreads the setting and publishes notifications, until the node stops.
+pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
+    let notifications = &channels.notifications;
+    let spread = async {
+        notifications.wait_for_setting(|setting| setting.version != 0).await;
+        loop {
+            sleep(limits::EXCHANGE_INTERVAL).await;
+            channels.broadcast_notify_flags(notifications.setting()).await;
+        }
+    };
+    let publish = async {
+        loop {
+            notifications.wait_for_setting(|setting| setting.flags.is_enabled()).await;
+            tokio::select! {
+                biased;
+                () = notifications.wait_until_disabled() => {}
+                () = channels.publish_events_of_all_shards() => {}
+            }
+            notifications.is_watching.send_replace(false);
+        }
+    };
+    join(spread, publish).await;
+}
+
+impl PubSubBroker {
+    async fn broadcast_notify_flags(&self, setting: VersionedNotifyFlags) {
+        let send = |peer: PeerHandle| async move {
+            let sent = peer.request(PeerRequestKind::NotifyFlags, GroupId::default(), setting.encode());
+            let response = async { sent.ok()?.await.ok() };
+            if !matches!(timeout(limits::NOTIFY_SETTING_TIMEOUT, response).await, Ok(Some(_))) {
+                tracing::debug!(node = %peer.node_id(), "notify-keyspace-events will be sent again");
+            }
+        };
+        join_all(self.ctx.transport().peers().into_iter().filter(super::supports_pubsub).map(send)).await;
+    }
+
+    pub(crate) async fn adopt_peer_notify_flags(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        self.notifications.adopt_setting(VersionedNotifyFlags::decode(body)?).await;
+        Ok(Bytes::new())
+    }
+
+    /// Returns only while the cluster's map is not known.
+    async fn publish_events_of_all_shards(&self) {
+        let Ok(shards) = self.replicas.all_data_shard_ids_in_cluster() else {
+            return sleep(limits::WATCH_RETRY_INTERVAL).await;
+        };
+        let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
+        self.notifications.is_watching.send_replace(true);
+        let each = shards.into_iter().zip(watches);
+        join_all(each.map(|(shard, watch)| self.publish_shard_events(shard, watch))).await;
+    }
+
+    async fn watch_shard(&self, shard: ShardId) -> Option<PrefixWatch> {
+        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+        let opened = PrefixWatch::open(&self.feed, &[shard], Bytes::new(), deadline).await;
+        opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
+    }
+
+    async fn publish_shard_events(&self, shard: ShardId, mut watch: Option<PrefixWatch>) {
+        // Nobody else would learn of a gap: the protocol has no message for it.
+        let mut warned: Option<Instant> = None;
+        loop {
+            let Some(open) = &mut watch else {
+                sleep(limits::WATCH_RETRY_INTERVAL).await;
+                watch = self.watch_shard(shard).await;
+                continue;
+            };
+            match open.next().await {
+                Ok(Some(WatchEventOrGap::Event(_, event))) => self.publish_keyspace_event(&event),
+                Ok(Some(WatchEventOrGap::Gap(_)))
+                    if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
+                {
+                    tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
+                    warned = Some(Instant::now());
+                }
+                Ok(Some(WatchEventOrGap::Gap(_)) | None) => {}
+                // The watch keeps its position, and catches up when the shard is back.
+                Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn publish_keyspace_event(&self, event: &KeyEvent) {
+        let registry = &self.registry;
+        if registry.distinct_channel_count(SubscriptionKind::Channel)
+            + registry.distinct_channel_count(SubscriptionKind::Pattern)
+            == 0
+        {
+            return;
+        }
+        let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
+        let db = event.key.db().to_string();
+        let channel = |prefix, name: &[u8]| [prefix, db.as_bytes(), DB_SUFFIX, name].concat();
+        for (_, name) in names::notifications_for(event).filter(|(class, _)| flags.has_flag(*class)) {
+            if flags.has_flag(b'K') {
+                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYSPACE_PREFIX, key), name.as_bytes());
+            }
+            if flags.has_flag(b'E') {
+                self.deliver_locally(SubscriptionKind::Channel, &channel(KEYEVENT_PREFIX, name.as_bytes()), key);
+            }
+        }
+    }
+}
+
+/// The letters by their bits, in the order in which Redis prints them.
+const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
+/// The bits that `A` stands for: all classes but `n`.
+const ALL_CLASSES: u16 = (1 << 10) - 1;
+
+/// Which notifications are published. By default none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NotifyFlags(u16);
+
+/// A letter that is unknown, or `m`: reads are not in the feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the event class '{}' is not supported; use letters of 'Ag$lshzxetdnKE'", .0.escape_ascii())]
+pub struct UnknownNotifyFlag(u8);
+
+impl NotifyFlags {
+    pub fn parse(letters: &[u8]) -> Result<Self, UnknownNotifyFlag> {
+        let add = |Self(flags), letter: &u8| Ok(Self(flags | flag_bits(*letter).ok_or(UnknownNotifyFlag(*letter))?));
+        letters.iter().try_fold(Self::default(), add)
+    }
+
+    fn has_flag(self, letter: u8) -> bool {
+        flag_bits(letter).is_some_and(|bits| self.0 & bits == bits)
+    }
+
+    /// Whether anything is published: that takes a kind of channel and a class.
+    fn is_enabled(self) -> bool {
+        (self.has_flag(b'K') || self.has_flag(b'E')) && (self.0 & ALL_CLASSES != 0 || self.has_flag(b'n'))
+    }
+}
+
+fn flag_bits(letter: u8) -> Option<u16> {
+    match letter {
+        b'A' => Some(ALL_CLASSES),
+        _ => FLAG_LETTERS.iter().position(|it| *it == letter).map(|at| 1 << at),
+    }
+}
+
+impl fmt::Display for NotifyFlags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let letters = if self.has_flag(b'A') { b"AnKE" } else { FLAG_LETTERS };
+        letters.iter().filter(|it| self.has_flag(**it)).try_for_each(|it| f.write_char(char::from(*it)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+
+    use super::*;
+
+    #[test]
+    fn notification_settings_round_trip_or_are_refused() {
+        let setting = VersionedNotifyFlags { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
+        assert_eq!(setting.encode(), b"\0\0\0\0\0\0\0\x02xE"[..]);
+        let mut random = StdRng::seed_from_u64(1);
+        for length in (0..20).cycle().take(2_000) {
+            let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
+            if let Ok(setting) = VersionedNotifyFlags::decode((0..length).map(letter).collect()) {
+                assert_eq!(VersionedNotifyFlags::decode(setting.encode()), Ok(setting));
+            }
+        }
+    }
+}

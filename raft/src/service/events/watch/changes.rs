@@ -1,0 +1,103 @@
+//! The keys that have changed since a watch's position, for near caches.
+//!
+//! # Invariants
+//!
+//! 1. An answer covers every change that was acknowledged or read before the call began: by its key, or by saying that
+//!    any key may have changed. So its caller can bound staleness by its own clock.
+//! 2. The node keeps nothing between calls, and any node takes the next.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_state::permissions::CommandPermission;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{ChangeFeed, format_resume_token, parse_resume_token};
+use crate::node::api::RequestRefusal;
+use crate::node::elapsed_ms;
+use crate::replica::history::{WatchEventCursor, WatchEventPage};
+use crate::service::events::Events;
+
+/// Most bytes of keys in an answer, each counted with some overhead.
+const CHANGED_KEYS_BYTES_MAX: usize = 1 << 20;
+const KEY_OVERHEAD_BYTES: usize = 8;
+
+#[derive(Debug)]
+pub struct ConfirmedChanges {
+    /// `None`: any key may have changed.
+    pub keys: Option<BTreeSet<Bytes>>,
+    pub position: String,
+}
+
+impl Events<'_> {
+    /// Returns the keys with this prefix that have changed after a position. Without a usable one, any may have.
+    pub async fn changes_since(
+        self,
+        db: Database,
+        prefix: &Bytes,
+        after: Option<&str>,
+        deadline: Instant,
+    ) -> Result<ConfirmedChanges, RequestRefusal> {
+        // A watch passes over forbidden keys, which would stay cached. And a cache must end with the right to read.
+        for permission in [&CommandPermission::WATCH, &CommandPermission::GET] {
+            self.node.authorize(|rights| rights.in_db(db).check_access(permission, [&prefix[..]]))?;
+        }
+        let (feed, started) = (&self.inner.feed, Instant::now());
+        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        let cluster = feed.ctx.directory.member().ok_or(RequestRefusal::NoCluster)?.cluster;
+        if feed.ctx.routing_table().cluster_map().release() < ReleaseVersion::V0_3 {
+            return Err(RequestRefusal::OldRelease);
+        }
+        let heads = try_join_all(shards.iter().map(|shard| feed.settled_cursor(*shard, deadline))).await?;
+        let position = format_resume_token(cluster, heads.iter().copied());
+        let is_usable = |cursors: &Vec<WatchEventCursor>| {
+            cursors.len() == heads.len() && cursors.iter().zip(&heads).all(|(cursor, head)| cursor <= head)
+        };
+        let Some(cursors) = after.and_then(|after| parse_resume_token(cluster, after)).filter(is_usable) else {
+            return Ok(ConfirmedChanges { keys: None, position });
+        };
+        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        for ((shard, mut cursor), head) in shards.into_iter().zip(cursors).zip(heads) {
+            while cursor < head {
+                let page = timeout_at(deadline, feed.next_page(shard, cursor, prefix)).await;
+                let mut page =
+                    page.map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
+                let has_gap = cursor < page.start;
+                cursor = page.end;
+                for event in std::iter::from_fn(|| page.pop()).filter(|event| event.key.db() == db) {
+                    // A copy, so that a key does not keep its page in memory.
+                    let key = event.key.as_bytes();
+                    if keys.insert(Bytes::copy_from_slice(key)) {
+                        bytes += key.len() + KEY_OVERHEAD_BYTES;
+                    }
+                }
+                if has_gap || CHANGED_KEYS_BYTES_MAX < bytes {
+                    return Ok(ConfirmedChanges { keys: None, position });
+                }
+                yield_now().await;
+            }
+        }
+        Ok(ConfirmedChanges { keys: Some(keys), position })
+    }
+}
+
+impl ChangeFeed {
+    /// Waits for a page that ends after `from`, which the shard has committed beyond.
+    async fn next_page(&self, shard: ShardId, from: WatchEventCursor, prefix: &Bytes) -> WatchEventPage {
+        loop {
+            if let Some(history) = self.replicas.get(shard).and_then(|here| here.watch_history_if_fresh())
+                && timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await.is_ok()
+            {
+                return history.read_page(from, prefix);
+            }
+            match self.backfill(shard, from, prefix).await.filter(|page| from < page.end) {
+                Some(page) => return page,
+                None => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! The change feed: watches over all shards that can be resumed at any node (decision 26).
+//! [`ChangeFeed`] owns the mirrors that watches share; [`Events::watch`] opens one.
+//!
+//! ```text
+//!   watch --+-- shard 1: the history of the replica here
+//!           +-- shard 2: a mirror, shared by all watches here  <== long poll ==  a replica elsewhere
+//!           '-- what is older than either                      <== one page ===  any replica that still has it
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. From its position on, a watch yields each event of a shard once and in order, or a gap in its place.
+//! 2. A new watch yields every write that begins after it was opened, and none that was acknowledged before.
+//! 3. A watch pulls. Between two calls it holds one page, and nothing that others wait for.
+//! 4. A watch that cannot follow a shard fails instead of staying silent.
+//! 5. Watches read in rounds, which get longer the more watches there are: their wake-ups have a bounded rate,
+//!    however many entries are applied.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures_util::future::{select_all, try_join_all};
+use parking_lot::Mutex;
+use steadfast_codec::limits;
+use steadfast_codec::types::{ClusterId, Database, ShardId};
+use steadfast_state::keyspace::event::KeyEvent;
+use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+
+use self::remote::RemoteShardEventCache;
+use super::Events;
+use crate::node::api::RequestRefusal;
+use crate::node::context::NodeContext;
+use crate::node::replicas::LocalReplicas;
+use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
+use crate::service::Node;
+
+pub mod changes;
+mod remote;
+pub mod tail;
+
+pub(crate) struct ChangeFeed {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    mirrors: Mutex<BTreeMap<ShardId, Weak<RemoteShardEventCache>>>,
+    backfills: Semaphore,
+    /// Each watch holds a clone, so that they can be counted.
+    watches: Arc<()>,
+}
+
+impl ChangeFeed {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
+        Self {
+            ctx,
+            replicas,
+            mirrors: Mutex::default(),
+            backfills: Semaphore::new(limits::WATCH_BACKFILLS_MAX),
+            watches: Arc::default(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchEventOrGap {
+    Event(ShardId, KeyEvent),
+    /// Events of this shard may be missing here: no reachable replica has them any more.
+    Gap(ShardId),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OpenWatchError {
+    /// The position cannot be used.
+    #[error("the position is damaged, belongs to another cluster, or is ahead of this one")]
+    BadPosition,
+    /// A shard cannot be reached, or the caller may not watch.
+    #[error(transparent)]
+    Unavailable(#[from] RequestRefusal),
+}
+
+/// A watch cannot follow a shard from this node. Its position stays valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this node reaches no up-to-date replica of shard {0}")]
+pub struct WatchStalledError(pub ShardId);
+
+#[derive(Debug)]
+pub struct PrefixWatch {
+    feed: Arc<ChangeFeed>,
+    cluster: ClusterId,
+    /// `None`: all.
+    db: Option<Database>,
+    prefix: Bytes,
+    /// The node, acting for the client. `None`: the node watches for itself.
+    client: Option<Node>,
+    shards: Vec<WatchedShard>,
+    /// Which of them was read last. They take turns.
+    current: usize,
+    /// What is left of that read.
+    page: WatchEventPage,
+    /// When its next round may begin.
+    next_round: Instant,
+    /// Counts the watches of the node.
+    watches: Arc<()>,
+}
+
+#[derive(Debug)]
+struct WatchedShard {
+    shard: ShardId,
+    /// All before it has been yielded.
+    cursor: WatchEventCursor,
+    /// Whether this round has read it to its end.
+    is_drained: bool,
+    /// Keeps the mirror running while no local replica is usable.
+    mirror: Option<Arc<RemoteShardEventCache>>,
+}
+
+impl Events<'_> {
+    /// Watches the keys with this prefix, after a [position](PrefixWatch::resume_token) or from now on.
+    pub async fn watch(
+        self,
+        db: Database,
+        prefix: Bytes,
+        after: Option<&str>,
+        deadline: Instant,
+    ) -> Result<PrefixWatch, OpenWatchError> {
+        self.authorize_watch(db, &prefix).map_err(RequestRefusal::from)?;
+        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        let mut watch = PrefixWatch::open(&self.inner.feed, &shards, prefix, deadline).await?;
+        if let Some(after) = after {
+            watch.rewind(after).ok_or(OpenWatchError::BadPosition)?;
+        }
+        Ok(PrefixWatch { db: Some(db), client: Some(self.node.clone()), ..watch })
+    }
+
+    fn authorize_watch(self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
+        self.node
+            .authorize(|rights| rights.in_db(db).permitted_subprefixes(&CommandPermission::WATCH, prefix).map(drop))
+            .map(drop)
+    }
+}
+
+impl PrefixWatch {
+    /// Watches all databases of these shards, of which there is at least one, from now on.
+    pub(crate) async fn open(
+        feed: &Arc<ChangeFeed>,
+        shards: &[ShardId],
+        prefix: Bytes,
+        deadline: Instant,
+    ) -> Result<Self, RequestRefusal> {
+        let cluster = feed.ctx.directory.member().ok_or(RequestRefusal::NoCluster)?.cluster;
+        let follow = |shard| async move {
+            let cursor = feed.head_cursor(shard, deadline).await?;
+            Ok::<_, RequestRefusal>(WatchedShard { shard, cursor, is_drained: false, mirror: None })
+        };
+        let shards = try_join_all(shards.iter().copied().map(follow)).await?;
+        let watches = Arc::clone(&feed.watches);
+        let (feed, page, next_round) = (Arc::clone(feed), WatchEventPage::default(), Instant::now());
+        let (client, current) = (None, 0);
+        Ok(Self { feed, cluster, db: None, prefix, client, shards, current, page, next_round, watches })
+    }
+
+    /// Moves a new watch back to a position. One from the future would skip events, and is refused.
+    fn rewind(&mut self, position: &str) -> Option<()> {
+        let cursors = parse_resume_token(self.cluster, position)?;
+        let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
+        for (followed, cursor) in self.shards.iter_mut().zip(cursors) {
+            followed.cursor = (cursor <= followed.cursor).then_some(cursor)?;
+        }
+        Some(())
+    }
+
+    /// Fails once its client may watch none of these keys. It then yields nothing, and its position stays.
+    pub fn authorize(&self) -> Result<(), AccessDenied> {
+        self.client
+            .as_ref()
+            .map_or(Ok(()), |node| node.events().authorize_watch(self.db.unwrap_or_default(), &self.prefix))
+    }
+
+    /// Returns the position right after the last item.
+    pub fn resume_token(&self) -> String {
+        format_resume_token(self.cluster, self.shards.iter().map(|followed| followed.cursor))
+    }
+
+    /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
+    /// moves past other keys meanwhile. Cancelling the call loses nothing.
+    pub async fn next(&mut self) -> Result<Option<WatchEventOrGap>, WatchStalledError> {
+        let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
+        loop {
+            let item = self.next_buffered();
+            if item.is_some() || deadline <= Instant::now() || self.authorize().is_err() {
+                return Ok(item);
+            }
+            // A long way through history must not keep the node from its other work.
+            yield_now().await;
+            self.load_next_page_or_wait(deadline).await?;
+        }
+    }
+
+    /// Returns the next item if it has been read already. Keys that its client may not watch are passed over.
+    pub fn next_buffered(&mut self) -> Option<WatchEventOrGap> {
+        let rights = self.client.as_ref().map_or(Ok(None), Node::caller_rights_if_restricted).ok()?;
+        let Some(rights) = rights else { return self.pop_item() };
+        let rights = rights.in_db(self.db.unwrap_or_default());
+        rights.permitted_subprefixes(&CommandPermission::WATCH, &self.prefix).ok()?;
+        std::iter::from_fn(|| self.pop_item()).find(|item| match item {
+            WatchEventOrGap::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),
+            WatchEventOrGap::Gap(_) => true,
+        })
+    }
+
+    fn pop_item(&mut self) -> Option<WatchEventOrGap> {
+        let WatchedShard { shard, cursor, .. } = &mut self.shards[self.current];
+        if *cursor < self.page.start {
+            *cursor = self.page.start;
+            return Some(WatchEventOrGap::Gap(*shard));
+        }
+        let event = std::iter::from_fn(|| self.page.pop()).find(|it| self.db.is_none_or(|db| db == it.key.db()));
+        *cursor = if self.page.is_empty() { self.page.end.max(*cursor) } else { self.page.start };
+        event.map(|event| WatchEventOrGap::Event(*shard, event))
+    }
+
+    /// Reads a page of the next shard that has one, or else waits until one has.
+    async fn load_next_page_or_wait(&mut self, deadline: Instant) -> Result<(), WatchStalledError> {
+        if self.next_round <= Instant::now() {
+            self.schedule_next_poll_round();
+        }
+        let mut idle = Vec::new();
+        for step in 1..=self.shards.len() {
+            let at = (self.current + step) % self.shards.len();
+            let history = self.shards[at].local_or_mirrored_history(&self.feed)?;
+            let WatchedShard { shard, cursor, is_drained, .. } = self.shards[at];
+            if is_drained || history.end_cursor() <= cursor {
+                idle.push((history, cursor));
+                continue;
+            }
+            let mut page = history.read_page(cursor, &self.prefix);
+            if cursor < page.start {
+                let older = self.feed.backfill(shard, cursor, &self.prefix).await;
+                page = older.filter(|older| older.start < page.start).unwrap_or(page);
+            }
+            self.shards[at].is_drained = history.end_cursor() <= page.end;
+            (self.current, self.page) = (at, page);
+            return Ok(());
+        }
+        sleep_until(self.next_round).await;
+        let waits = idle.iter().map(|(history, cursor)| Box::pin(history.wait_for_events_after(*cursor)));
+        tokio::select! {
+            biased;
+            _first = select_all(waits) => {}
+            () = sleep_until(deadline) => {}
+        }
+        Ok(())
+    }
+
+    fn schedule_next_poll_round(&mut self) {
+        let watches = u32::try_from(Arc::strong_count(&self.watches)).unwrap_or(u32::MAX);
+        let length = limits::WAKE_INTERVAL_PER_WATCH.saturating_mul(watches);
+        self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
+        self.shards.iter_mut().for_each(|followed| followed.is_drained = false);
+    }
+}
+
+impl WatchedShard {
+    /// Returns the history to read now: replicas come, go and fall behind.
+    fn local_or_mirrored_history(
+        &mut self,
+        feed: &Arc<ChangeFeed>,
+    ) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
+        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.watch_history_if_fresh()) {
+            self.mirror = None;
+            return Ok(history);
+        }
+        let mirror = self.mirror.get_or_insert_with(|| feed.get_or_start_mirror(self.shard, self.cursor));
+        mirror.history_if_fresh().ok_or(WatchStalledError(self.shard))
+    }
+}
+
+impl fmt::Debug for ChangeFeed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Feed({})", self.ctx.node_id())
+    }
+}
+
+/// Writes a cursor for each shard and a checksum that covers the cluster id, all in hexadecimal:
+/// `index[.offset]- ... checksum`, such as `1f-2a.3-9-5c0e11d7`.
+fn format_resume_token(cluster: ClusterId, cursors: impl Iterator<Item = WatchEventCursor>) -> String {
+    let mut text = String::new();
+    for WatchEventCursor { index, offset } in cursors {
+        let written = match offset {
+            0 => write!(text, "{index:x}-"),
+            _ => write!(text, "{index:x}.{offset:x}-"),
+        };
+        written.expect("a string grows");
+    }
+    let mut checksum = crc32fast::Hasher::new();
+    checksum.update(&cluster.0.to_be_bytes());
+    checksum.update(text.as_bytes());
+    format!("{text}{:08x}", checksum.finalize())
+}
+
+/// Accepts exactly what [`format_resume_token()`] returns for this cluster.
+fn parse_resume_token(cluster: ClusterId, text: &str) -> Option<Vec<WatchEventCursor>> {
+    let cursor = |text: &str| {
+        let (index, offset) = text.split_once('.').unwrap_or((text, "0"));
+        let index = u64::from_str_radix(index, 16).ok()?;
+        Some(WatchEventCursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
+    };
+    let (cursors, _checksum) = text.rsplit_once('-')?;
+    let cursors: Vec<_> = cursors.split('-').map(cursor).collect::<Option<_>>()?;
+    (format_resume_token(cluster, cursors.iter().copied()) == text).then_some(cursors)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn watch_position_is_refused_when_damaged_or_foreign() {
+        let mut random = StdRng::seed_from_u64(1);
+        for shards in (1..5).cycle().take(2_000) {
+            let cursor = |_| WatchEventCursor { index: random.random(), offset: random.random_range(0..3) };
+            let cursors: Vec<_> = (0..shards).map(cursor).collect();
+            let text = format_resume_token(ClusterId(7), cursors.iter().copied());
+            assert_eq!(parse_resume_token(ClusterId(7), &text), Some(cursors));
+            assert_eq!(parse_resume_token(ClusterId(8), &text), None);
+            let (at, mut damaged) = (random.random_range(0..text.len()), text.clone());
+            assert_eq!(parse_resume_token(ClusterId(7), &text[..at]), None);
+            let other = ["", "-", ".", "+", "0", "ff", "\u{e9}"].choose(&mut random).unwrap();
+            damaged.replace_range(at..=at, other);
+            assert_eq!(parse_resume_token(ClusterId(7), &damaged).is_some(), damaged == text, "{damaged}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The keys that change from now on, for caches that must never stay stale (decision 26).
+//!
+//! Unlike a watch, a tail has no position to resume from. Where it cannot name the keys, it reports that all may have
+//! changed.
+//!
+//! # Invariants
+//!
+//! 1. A change is reported after it was applied, and within [`SILENCE_MAX`] of its acknowledgement: by
+//!    its key, or as [`ChangedKeys::All`].
+//! 2. Silence proves nothing. A shard counts as followed only while the tail keeps reaching positions that a quorum
+//!    has just confirmed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, ShardId};
+use steadfast_state::commands::key::delete::DELPREFIX;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::{ChangeFeed, WatchedShard};
+use crate::node::api::RequestRefusal;
+use crate::replica::history::{WatchEventCursor, WatchEventPage};
+use crate::service::events::Events;
+use crate::sys::runtime::watch;
+
+/// How long a shard may stay unconfirmed, before all keys count as changed.
+pub const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// How often each shard is confirmed.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub enum ChangedKeys {
+    /// One for each event, so a key may repeat. Those that a flush or a deletion by prefix has removed are apart.
+    Some { keys: Vec<Key>, flushed: Vec<Key> },
+    /// There was a gap, as after a large flush, or a shard is out of reach.
+    All,
+}
+
+#[derive(Debug)]
+pub struct ChangeTail {
+    feed: Arc<ChangeFeed>,
+    shards: Vec<TailedShard>,
+}
+
+#[derive(Debug)]
+struct TailedShard {
+    shard: ShardId,
+    /// All before it has been reported.
+    reported: watch::LatestValueSender<WatchEventCursor>,
+    /// All that was acknowledged before this time has been reported.
+    confirmed_at: Mutex<Instant>,
+}
+
+impl Events<'_> {
+    /// Returns a tail of all keys, whatever the caller's rights. It does nothing until it is [run](ChangeTail::run).
+    pub fn tail_changes(self) -> Result<ChangeTail, RequestRefusal> {
+        let tailed = |shard| TailedShard {
+            shard,
+            reported: watch::LatestValueSender::default(),
+            confirmed_at: Mutex::new(Instant::now()),
+        };
+        let shards = self.inner.replicas.all_data_shard_ids_in_cluster()?.into_iter().map(tailed).collect();
+        Ok(ChangeTail { feed: Arc::clone(&self.inner.feed), shards })
+    }
+}
+
+impl ChangeTail {
+    /// Reports changes, and never returns.
+    pub async fn run(&self, report: impl Fn(ChangedKeys)) {
+        let shards = self.shards.iter().map(|it| join(self.follow(it, &report), self.keep_confirming(it)));
+        join(join_all(shards), self.report_silence(&report)).await;
+    }
+
+    /// Waits until all that the chosen shards have acknowledged is reported. Returns false if that takes too long.
+    pub async fn catch_up(&self, is_chosen: impl Fn(ShardId) -> bool) -> bool {
+        let chosen = self.shards.iter().filter(|it| is_chosen(it.shard));
+        join_all(chosen.map(|it| self.confirm(it))).await.into_iter().all(|is_confirmed| is_confirmed)
+    }
+
+    async fn confirm(&self, tailed: &TailedShard) -> bool {
+        let began = Instant::now();
+        let deadline = began + SILENCE_MAX;
+        let Ok(head) = self.feed.head_cursor(tailed.shard, deadline).await else { return false };
+        let mut reported = tailed.reported.subscribe();
+        let is_reached = timeout_at(deadline, reported.wait_for(|cursor| head <= *cursor)).await.is_ok();
+        if is_reached {
+            let mut confirmed_at = tailed.confirmed_at.lock();
+            *confirmed_at = began.max(*confirmed_at);
+        }
+        is_reached
+    }
+
+    async fn keep_confirming(&self, tailed: &TailedShard) {
+        loop {
+            let next = Instant::now() + CONFIRM_INTERVAL;
+            self.confirm(tailed).await;
+            sleep_until(next).await;
+        }
+    }
+
+    /// Reports again and again while a shard is unconfirmed, because reads may still succeed.
+    async fn report_silence(&self, report: &impl Fn(ChangedKeys)) {
+        loop {
+            let confirmed_at = |it: &TailedShard| *it.confirmed_at.lock();
+            let now = Instant::now();
+            let due = self.shards.iter().map(confirmed_at).min().unwrap_or(now) + SILENCE_MAX;
+            if now < due {
+                sleep_until(due).await;
+            } else {
+                report(ChangedKeys::All);
+                sleep(CONFIRM_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn follow(&self, tailed: &TailedShard, report: &impl Fn(ChangedKeys)) {
+        let cursor = loop {
+            match self.feed.head_cursor(tailed.shard, Instant::now() + SILENCE_MAX).await {
+                Ok(cursor) => break cursor,
+                Err(_unreachable) => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        };
+        // Keys may have been read before this position was known.
+        report(ChangedKeys::All);
+        let mut at = WatchedShard { shard: tailed.shard, cursor, is_drained: false, mirror: None };
+        loop {
+            tailed.reported.send_replace(at.cursor);
+            let Ok(history) = at.local_or_mirrored_history(&self.feed) else {
+                sleep(limits::WATCH_RETRY_INTERVAL).await;
+                continue;
+            };
+            // The history to read may be another one by then.
+            if timeout(CONFIRM_INTERVAL, history.wait_for_events_after(at.cursor)).await.is_ok() {
+                let page = history.read_page(at.cursor, b"");
+                let from = std::mem::replace(&mut at.cursor, page.end);
+                report(changed_keys(from, page));
+                yield_now().await;
+            }
+        }
+    }
+}
+
+/// Returns what has changed from `from` to the end of the page.
+fn changed_keys(from: WatchEventCursor, mut page: WatchEventPage) -> ChangedKeys {
+    if from < page.start {
+        return ChangedKeys::All;
+    }
+    let (mut keys, mut flushed) = (Vec::new(), Vec::new());
+    while let Some(event) = page.pop() {
+        if event.operation == DELPREFIX.name { &mut flushed } else { &mut keys }.push(event.key);
+    }
+    ChangedKeys::Some { keys, flushed }
+}

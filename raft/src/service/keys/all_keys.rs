@@ -1,0 +1,194 @@
+//! Requests about all keys of a database or prefix: deleting them, counting them and picking one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use rand::RngExt as _;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_state::commands;
+use steadfast_state::commands::key::delete::DELPREFIX;
+use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
+use tokio::time::Instant;
+
+use super::Keys;
+use crate::node::api::{RequestError, RequestRefusal};
+use crate::routing::write::KeylessWriteRequest;
+use crate::sys::runtime;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeletePrefixResult {
+    pub deleted: u64,
+    /// Whether every shard had none left. If not, repeating the request continues.
+    pub complete: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeletePrefixError {
+    /// No step was applied.
+    #[error("{0}")]
+    NotApplied(RequestError),
+    /// A step was applied, or may have been, whatever the error says about the last one (decision 3).
+    #[error("{0}")]
+    Interrupted(RequestError),
+}
+
+impl Keys<'_> {
+    /// Deletes the keys with `prefix` of one database, or else of all, in one commit. While a node still runs 0.2
+    /// it takes many, until no key is left or the deadline is near.
+    pub async fn delete_prefix(
+        self,
+        db: Option<Database>,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<DeletePrefixResult, DeletePrefixError> {
+        let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
+        self.node.check_db_supported(db.unwrap_or_default(), deadline).await.map_err(DeletePrefixError::NotApplied)?;
+        let mut shards = self.destinations_for_all_keys().map_err(refuse)?;
+        let mut sum = DeletePrefixResult { deleted: 0, complete: true };
+        // A step that deletes no key may still revoke miss leases.
+        let mut has_applied = false;
+        // In rounds, so that a shard that is being written to does not keep the others from their turn.
+        while !shards.is_empty() {
+            // Report partial progress rather than a timeout.
+            if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
+                return Ok(DeletePrefixResult { complete: false, ..sum });
+            }
+            let step = async |shard| (shard, self.delete_prefix_step(shard, db, prefix, deadline).await);
+            let mut failed = None;
+            for (shard, step) in join_all(std::mem::take(&mut shards).into_iter().map(step)).await {
+                match step {
+                    Ok((deleted, more)) => {
+                        has_applied = true;
+                        sum.deleted += deleted;
+                        shards.extend(more.then_some(shard));
+                    }
+                    Err(error) => {
+                        has_applied |= matches!(error, RequestError::Unknown(_));
+                        failed.get_or_insert(error);
+                    }
+                }
+            }
+            match failed {
+                Some(error) if has_applied => return Err(DeletePrefixError::Interrupted(error)),
+                Some(error) => return Err(DeletePrefixError::NotApplied(error)),
+                None => {}
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,
+    /// which roles allow separately from `DEL`: the protocol checks that command.
+    pub fn authorize_delete_prefix(self, db: Database, prefix: &[u8]) -> Result<(), AccessDenied> {
+        if prefix.is_empty() {
+            return self.authorize_all_keys(db, &DELPREFIX);
+        }
+        self.node.authorize(|rights| rights.in_db(db).check_access(&CommandPermission::DEL, [prefix])).map(drop)
+    }
+
+    /// Checks that the caller has the rights that `operation` needs on all keys.
+    fn authorize_all_keys(self, db: Database, operation: &commands::CommandSpec) -> Result<(), AccessDenied> {
+        let need = if operation.is_write() { RequiredAccess::Write } else { RequiredAccess::Read };
+        let denied = AccessDenied::Key(operation.name);
+        self.node.authorize(|rights| rights.in_db(db).has_prefix_for(need, b"").then_some(()).ok_or(denied)).map(drop)
+    }
+
+    pub(super) fn prefix_deletion_calls(self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
+        let args = if ReleaseVersion::V0_3 <= self.node.cluster_release() {
+            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
+        } else {
+            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
+        };
+        let dbs = self.node.databases().filter(|it| db.is_none_or(|db| db == *it));
+        dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect()
+    }
+
+    async fn delete_prefix_step(
+        self,
+        shard: ShardId,
+        db: Option<Database>,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<(u64, bool), RequestError> {
+        self.node
+            .databases()
+            .filter(|it| db.is_none_or(|db| db == *it))
+            .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
+        let calls = self.prefix_deletion_calls(db, prefix);
+        let (mut sum, mut has_more) = (0, false);
+        for output in self.run_on_shard(shard, calls, deadline).await? {
+            let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
+            for of_shard in list.chunks(2) {
+                let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = *of_shard else {
+                    unreachable!("each shard answers with two numbers")
+                };
+                sum += u64::try_from(deleted).unwrap_or(0);
+                has_more |= more != 0;
+            }
+        }
+        Ok((sum, has_more))
+    }
+
+    /// Counts the keys of a database, those that have expired and are still to be removed included.
+    pub async fn count_keys(self, db: Database, deadline: Instant) -> Result<u64, RequestError> {
+        self.node.check_db_supported(db, deadline).await?;
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        let shards = self.destinations_for_all_keys().map_err(RequestError::NotApplied)?;
+        self.authorize_all_keys(db, &DBSIZE)?;
+        let counts =
+            shards.into_iter().map(|it| self.run_on_shard(it, vec![RedisCall::of(&DBSIZE, db, Vec::new())], deadline));
+        let counts = try_join_all(counts).await?;
+        let count = |output: &RedisReply| {
+            let RedisReply::Integer(count) = output else { unreachable!("it answers with a number") };
+            u64::try_from(*count).unwrap_or(0)
+        };
+        Ok(counts.iter().flatten().map(count).sum())
+    }
+
+    pub async fn random_key(self, db: Database, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
+        self.node.check_db_supported(db, deadline).await?;
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        let mut shards = self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?;
+        self.authorize_all_keys(db, &RANDOMKEY)?;
+        while !shards.is_empty() {
+            let number = runtime::task_rng().random::<u64>();
+            let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
+            let args = vec![number.cast_signed().to_string().into()];
+            let shard = shards.swap_remove(at);
+            let calls = vec![RedisCall::of(&RANDOMKEY, db, args)];
+            if let Some(RedisReply::Bytes(key)) = self.run_on_shard(shard, calls, deadline).await?.pop() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns where calls about all keys go: to shard 0, which runs them on all others at one instant, if it may.
+    fn destinations_for_all_keys(self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let shards = self.all_or_locally_led_shards()?;
+        Ok(if 1 < shards.len() && self.node.commands().allows_cross_slot() { vec![ShardId::META] } else { shards })
+    }
+
+    /// Runs keyless calls atomically on one shard, or through shard 0 on all. It does not check permissions.
+    async fn run_on_shard(
+        self,
+        shard: ShardId,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> Result<Vec<RedisReply>, RequestError> {
+        let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
+        let response = if shard == ShardId::META {
+            Box::pin(self.write_across_shards(&request, deadline)).await?
+        } else {
+            let request = KeylessWriteRequest { shard, request };
+            Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.node.forwarding, deadline)).await?
+        };
+        Ok(response.body.into_call_replies().expect("it has no conditions"))
+    }
+}

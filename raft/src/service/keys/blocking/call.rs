@@ -1,0 +1,208 @@
+//! Blocking pops and reads: `BLPOP`, `XREAD` and similar.
+//!
+//! ```text
+//!   check --> there is an item, and no earlier waiter -----> pop --> reply
+//!    |                                                        |
+//!    | nothing                                                | another client was faster
+//!    +--> queued ([`super::queues`]) <------------------------+
+//!           |              |                    |
+//!           a turn: pop    timeout: nil         the client disconnected: nothing is taken
+//! ```
+//!
+//! Waiting writes nothing to the log. A pop does, and its outcome is the reply, even if unknown: only a pop that was
+//! certainly not applied is retried. So each item is delivered at most once; if a client never saw one, it was popped
+//! just before the client disconnected, or the client got `UNKNOWN`.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
+use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::failure::Failure;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::queues::{BlockedClientQueues, WaitQueueTicket};
+use crate::node::api::{ReadConsistency, RequestError};
+use crate::service::Node;
+use crate::service::waiter::is_transient;
+
+/// Pause before a rejected pop is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A call that waits for an item. Its protocol drives it, and watches the client meanwhile.
+#[derive(Debug)]
+pub struct BlockingCall {
+    queues: Arc<BlockedClientQueues>,
+    /// Acts for the client, whose rights may change while it waits.
+    node: Node,
+    call: RedisCall,
+    wait: BlockingSpec,
+    deadline: Option<Instant>,
+    /// Whether the keys were seen empty since it arrived, which makes nil a correct reply.
+    saw_nothing: bool,
+    execution_time: Duration,
+}
+
+/// What ends a wait in the queues.
+#[derive(Debug)]
+pub enum WakeReason {
+    /// This key has something.
+    Key(Bytes),
+    /// The time is up.
+    Timeout,
+}
+
+impl BlockingCall {
+    /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
+    pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
+        Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
+    }
+
+    /// Returns the call.
+    pub fn call(&self) -> &RedisCall {
+        &self.call
+    }
+
+    /// Returns its execution time so far, without the wait.
+    pub fn execution_time(&self) -> Duration {
+        self.execution_time
+    }
+
+    /// Starts its timeout, and returns its reply if it need not wait.
+    pub async fn try_without_blocking(&mut self) -> Result<Option<RedisReply>, RequestError> {
+        self.resolve_xread_dollar_ids().await?;
+        self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
+        self.try_pop_immediately().await
+    }
+
+    /// Joins the queues of its keys.
+    pub async fn join_queues(&self) -> Result<WaitQueueTicket, Failure> {
+        WaitQueueTicket::join(&self.queues, &self.wait).await
+    }
+
+    /// Waits for a turn. It takes nothing, so it may be cancelled.
+    pub async fn wait_for_turn(&self, place: &WaitQueueTicket) -> WakeReason {
+        let timeout = async {
+            match self.deadline {
+                Some(until) => sleep_until(until).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            key = place.wait_for_turn() => WakeReason::Key(key),
+            () = timeout => WakeReason::Timeout,
+        }
+    }
+
+    /// Uses a turn, and returns the reply. `None`: it goes on waiting. Cancelling this may lose an item.
+    pub async fn retry_on_turn(
+        &mut self,
+        place: &WaitQueueTicket,
+        turn: WakeReason,
+    ) -> Result<Option<RedisReply>, RequestError> {
+        let call = match turn {
+            WakeReason::Key(key) => self.call.restrict_to_key(&key),
+            WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
+            // Other clients always came first, or the checks failed.
+            WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
+        };
+        match place.start_pop_then_wake_next(self.try_pop(call)).await {
+            Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
+            Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+            ended => return ended,
+        }
+        place.end_turn();
+        Ok(None)
+    }
+
+    /// Resolves the ids after which a client waits for new stream entries.
+    async fn resolve_xread_dollar_ids(&mut self) -> Result<(), RequestError> {
+        let (places, mut calls): (Vec<_>, Vec<_>) = self.call.xinfo_calls_for_dollar_ids().into_iter().unzip();
+        if calls.is_empty() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + self.queues.timeout;
+        let mut places = places.into_iter();
+        // Large replies come a few at a time.
+        while !calls.is_empty() {
+            let response =
+                self.queues.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
+            let infos = response.body;
+            calls.drain(..infos.len());
+            for (info, place) in infos.into_iter().zip(&mut places) {
+                let parts = if let RedisReply::Map(parts) = info { parts } else { Vec::new() };
+                let is_last = |name: &RedisReply| *name == RedisReply::Bytes("last-generated-id".into());
+                let last = parts.into_iter().find(|(name, _)| is_last(name));
+                self.call.args[place] = match last {
+                    Some((_, RedisReply::Bytes(id))) => id,
+                    // There is no such stream yet.
+                    Some(_) | None => "0-0".into(),
+                };
+            }
+        }
+        self.wait = self.call.blocking_spec().expect("it waited before");
+        Ok(())
+    }
+
+    /// Pops if there is an item and no earlier waiter.
+    async fn try_pop_immediately(&mut self) -> Result<Option<RedisReply>, RequestError> {
+        // The local replica's state is a free hint.
+        let hint = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+        let mut found = self.find_ready_key(hint).await.unwrap_or(None);
+        if found.is_none() {
+            found = self.find_ready_key(ReadConsistency::Linearizable).await?;
+            self.saw_nothing = found.is_none();
+        }
+        let Some((awaited, is_right)) = found else { return Ok(None) };
+        if is_right && self.queues.is_awaited(&awaited) {
+            return Ok(None);
+        }
+        // If the first key has an item, the others and their shards do not matter.
+        let takes_one = self.call.name().starts_with('B') && 1 < self.wait.keys.len();
+        if takes_one
+            && awaited == self.wait.keys[0]
+            && let Some(taken) = self.try_pop(self.call.restrict_to_key(&awaited.key)).await?
+        {
+            return Ok(Some(taken));
+        }
+        let taken = self.try_pop(self.call.clone()).await?;
+        self.saw_nothing = taken.is_none();
+        Ok(taken)
+    }
+
+    /// Returns the first key that exists, and whether it has the right type.
+    async fn find_ready_key(
+        &mut self,
+        consistency: ReadConsistency,
+    ) -> Result<Option<(BlockingKeyAndProbe, bool)>, RequestError> {
+        let started = Instant::now();
+        let mut calls = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
+        let deadline = started + self.queues.timeout;
+        let answered = self.queues.node.keys().run_calls(&mut calls, consistency, deadline).await;
+        self.execution_time += started.elapsed();
+        let outputs = answered?.body;
+        let mut found = self.wait.keys.iter().zip(outputs);
+        let found = found.find(|(_, it)| !matches!(it, RedisReply::Integer(0) | RedisReply::Nil));
+        Ok(found.map(|(awaited, it)| (awaited.clone(), !matches!(it, RedisReply::Failed(_)))))
+    }
+
+    /// Pops. `None`: there was nothing.
+    async fn try_pop(&mut self, call: RedisCall) -> Result<Option<RedisReply>, RequestError> {
+        let started = Instant::now();
+        let deadline = started + self.queues.timeout;
+        let mut calls = vec![call];
+        let mut answered =
+            self.node.keys().run_calls(&mut calls, ReadConsistency::default(), deadline).await.map(|it| it.body);
+        if !calls[0].is_write() && answered.as_ref().is_ok_and(|replies| replies.iter().any(RedisReply::is_too_large)) {
+            // A single large entry of a stream: the log allows a larger reply.
+            let logged = Box::pin(self.node.keys().exec_transaction(Vec::new(), calls, deadline)).await;
+            answered = logged.map(|result| result.into_call_replies().unwrap_or_default());
+        }
+        self.execution_time += started.elapsed();
+        let response = answered?.into_iter().next();
+        Ok(response.filter(|response| *response != RedisReply::Nil))
+    }
+}

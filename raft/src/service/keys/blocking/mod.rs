@@ -1,0 +1,15 @@
+//! Requests that block until a key changes.
+//!
+//! ```text
+//!   read    reads that wait for a change, or for the value that another client fetches
+//!   call    BLPOP, XREAD and similar
+//!   queues  their clients, in order of arrival: one waiter per key hands out turns
+//! ```
+
+mod call;
+mod queues;
+mod read;
+
+pub use call::{BlockingCall, WakeReason};
+pub use queues::{BlockedClientQueues, WaitQueueTicket};
+pub use read::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollRead, LongPollReadError};

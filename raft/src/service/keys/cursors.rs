@@ -1,0 +1,124 @@
+//! The cursors of `SCAN`: numbers that stand for the position of a [`ClusterKeyIterator`], valid on any node.
+//!
+//! Clients parse a cursor as a number, some as a double, so it cannot hold a key. It holds the
+//! shard and a hash of the key at which the walk resumes. A node finds that key
+//!
+//! 1. in its cache of the cursors that it has issued;
+//! 2. else in a peer's cache;
+//! 3. else, as after a restart, by hashing the keys of the shard.
+//!
+//! If the key is gone as well, the cursor is refused.
+//!
+//! ```text
+//!   request   version u8 = 1 | cursor u64
+//!   answer    option key
+//! ```
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use steadfast_codec::types::{Database, GroupId};
+use steadfast_codec::{CustomFieldCodec, Decode, Encode, KeyNameCodec, OptionalValueCodec, limits};
+use steadfast_state::commands::key::cursors::{ScanCursorCodec, ScanCursors};
+use tokio::time::timeout;
+
+use super::Keys;
+use super::walk::ClusterKeyIterator;
+use crate::node::api::{ListedKey, RequestError};
+use crate::service::release::supports_cursor_frames;
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+
+const VERSION: u8 = 1;
+/// How long a peer may take to look a cursor up.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ScanCursorError {
+    /// The cursor stands for no position that can be found.
+    #[error(
+        "it is not from this cluster, or has expired and its key is gone, or the node leads other \
+         shards by now"
+    )]
+    BadCursor,
+    /// A shard was not read. The cursor stays valid.
+    #[error(transparent)]
+    ReadFailed(#[from] RequestError),
+}
+
+impl Keys<'_> {
+    /// Returns about `count` keys with `prefix`, and the next cursor. 0 is both the start and the end.
+    pub async fn scan(
+        self,
+        db: Database,
+        cursor: u64,
+        prefix: &[u8],
+        count: usize,
+    ) -> Result<(Vec<ListedKey>, u64), ScanCursorError> {
+        let mut walk = self.iterate_keys(db, prefix).await?;
+        let all_shards = self.inner.replicas.all_data_shard_ids_in_cluster().map_err(RequestError::NotApplied)?;
+        let numbering = ScanCursorCodec::new(self.node.cluster_id().unwrap_or_default(), &walk.shards, all_shards);
+        if cursor != 0 {
+            Box::pin(self.seek_to_cursor(&mut walk, &numbering, cursor)).await?;
+        }
+        let keys = walk.next_keys(count).await?;
+        let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
+        let next = numbering.cursor_for(shard, key);
+        self.inner.replicas.cursors.remember_resume_key(next, key);
+        Ok((keys, next))
+    }
+
+    /// Moves a walk to the position that a cursor stands for.
+    async fn seek_to_cursor(
+        self,
+        walk: &mut ClusterKeyIterator,
+        numbering: &ScanCursorCodec,
+        cursor: u64,
+    ) -> Result<(), ScanCursorError> {
+        let shard = numbering.shard_of_cursor(cursor).ok_or(ScanCursorError::BadCursor)?;
+        let index = walk.shards.iter().position(|it| *it == shard).ok_or(ScanCursorError::BadCursor)?;
+        let is_meant = |key: &Bytes| numbering.cursor_for(shard, key) == cursor;
+        let mut key = self.inner.replicas.cursors.redeem(cursor);
+        if key.is_none() {
+            key = self.fetch_cursor_from_peers(cursor).await;
+        }
+        let mut search = walk.clone();
+        search.shards = vec![shard];
+        while key.is_none() && search.position().is_some() {
+            let page = search.next_keys(limits::PAGE_KEYS_MAX).await?;
+            key = page.into_iter().map(|listed| listed.key).find(is_meant);
+            // A page from a replica here is read without a pause.
+            tokio::task::yield_now().await;
+        }
+        walk.seek(index, key.filter(is_meant).ok_or(ScanCursorError::BadCursor)?);
+        Ok(())
+    }
+
+    /// Returns a cursor's key from the first peer that has it.
+    async fn fetch_cursor_from_peers(self, cursor: u64) -> Option<Bytes> {
+        let request = (VERSION, cursor).to_bytes();
+        let peers = self.inner.ctx.transport().peers();
+        let mut responses: FuturesUnordered<_> = peers
+            .iter()
+            .filter(|peer| supports_cursor_frames(peer))
+            .filter_map(|peer| peer.request(PeerRequestKind::Cursor, GroupId::default(), request.clone()).ok())
+            .map(|waiting| timeout(PEER_TIMEOUT, waiting))
+            .collect();
+        while let Some(response) = responses.next().await {
+            if let Ok(Ok(mut response)) = response
+                && let Ok(Some(key)) = OptionalValueCodec(KeyNameCodec).get(&mut response)
+            {
+                return Some(key);
+            }
+        }
+        None
+    }
+}
+
+pub(crate) fn handle_cursor_lookup(cursors: &ScanCursors, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+    let cursor = u64::from_versioned(body, VERSION, "a request for a cursor")?;
+    let mut response = BytesMut::new();
+    OptionalValueCodec(KeyNameCodec).put(&cursors.redeem(cursor), &mut response);
+    Ok(response.freeze())
+}

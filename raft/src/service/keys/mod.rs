@@ -1,0 +1,288 @@
+//! The two ways to keys: [`Keys::write`], which every write of every protocol takes, and [`Keys::get`].
+
+use std::borrow::BorrowMut;
+use std::time::Duration;
+
+use rand::RngExt as _;
+use steadfast_codec::types::{Key, LeaderTerm, ReleaseVersion, Revision, ShardId, TtlMs, Value};
+use steadfast_codec::{Encode, limits};
+use steadfast_state::commands::cross_shard::sessions::sequential_key;
+use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
+use steadfast_state::entry::codec::untyped;
+use steadfast_state::entry::modifiers::{IdempotencyError, RequestModifiers};
+use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{
+    BatchExecutionContext, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
+};
+use steadfast_state::entry::session::SessionResult;
+use steadfast_state::failure::FailureKind;
+use steadfast_state::permissions::{AccessDenied, CommandPermission};
+use tokio::time::Instant;
+
+use super::events::pubsub::SubscriptionKind;
+use super::{Node, NodeInner};
+use crate::node::api::{
+    ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse, UnknownOutcomeCause,
+};
+use crate::replica::Shard;
+use crate::routing::read::ReadRequest;
+use crate::sys::runtime;
+
+pub mod all_keys;
+pub mod blocking;
+mod call;
+mod cross_shard;
+pub mod cursors;
+pub(super) mod flush;
+pub mod large_replies;
+mod scan;
+pub(super) mod script_reads;
+pub mod sequences;
+mod upload;
+pub mod views;
+pub mod walk;
+
+/// The first attempt may have used up the time, if the request had to be uploaded.
+const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// What becomes of a batch whose replies exceed [`limits::REPLY_BYTES_MAX`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LargeReply {
+    /// It runs again with a higher limit.
+    Allowed,
+    /// It stays undone, because its caller can send smaller batches.
+    Refused,
+}
+
+/// Reads and writes keys, with the rights and modifiers of the [`Node`] that it came from.
+#[derive(Clone, Copy, Debug)]
+pub struct Keys<'a> {
+    node: &'a Node,
+    inner: &'a NodeInner,
+}
+
+impl Node {
+    pub fn keys(&self) -> Keys<'_> {
+        Keys { node: self, inner: &self.inner }
+    }
+}
+
+impl Keys<'_> {
+    pub async fn get(
+        self,
+        key: Key,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
+        self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
+        if key.is_extended() {
+            Box::pin(self.node.check_release_0_3(deadline)).await?;
+        }
+        self.wait_for_due_flush_to_read(consistency, deadline).await?;
+        self.inner
+            .router
+            .route_and_serve_with_retries(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline)
+            .await
+    }
+
+    /// Runs a request, which may be lent, on the shards of its keys. Of a batch's options, the caller sets only
+    /// `is_transaction`: the others are filled in here.
+    ///
+    /// # Panics
+    ///
+    /// If it names no key.
+    pub fn write(
+        self,
+        request: impl BorrowMut<WriteRequest>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<ShardResponse<WriteResult>, RequestError>> {
+        self.write_with(request, LargeReply::Allowed, deadline)
+    }
+
+    async fn write_with(
+        self,
+        mut request: impl BorrowMut<WriteRequest>,
+        large_reply: LargeReply,
+        deadline: Instant,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        let request: &mut WriteRequest = request.borrow_mut();
+        if request.batch_options().is_some() {
+            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.node.commands().check_calls_supported(request.calls())?;
+        }
+        if self.node.modifiers.is_some() || request.modifiers.is_some() {
+            Box::pin(self.node.add_modifiers(request, deadline)).await?;
+        }
+        if request.has_extended_key() || request.is_transaction_across_slots() {
+            Box::pin(self.node.check_release_0_3(deadline)).await?;
+        }
+        let script_rights = self.node.authorize(|rights| {
+            rights.check_request(request)?;
+            Ok(request.has_scripts().then(|| rights.clone()))
+        })?;
+        // Sessions must be kept alive however long a flush takes.
+        if !matches!(request.commands[..], [KeyCommand::Session(_)]) {
+            self.wait_for_due_flush(deadline).await?;
+        }
+        let may_cross_shards = request.has_scripts()
+            && ReleaseVersion::V0_3 <= self.node.cluster_release()
+            && self.node.commands().can_cross_shards();
+        let reports_reads = self.asks_for_script_reads(request);
+        if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
+            let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
+            *options = BatchExecutionContext {
+                is_transaction,
+                script_rights,
+                may_cross_shards,
+                reports_reads,
+                ..self.new_batch_context()
+            };
+            // The log would not have these, and a leader must not run scripts by other rules than it logs.
+            if options.release < ReleaseVersion::V0_3 {
+                options.is_transaction = false;
+                for condition in &mut request.conditions {
+                    if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
+                        *since = None;
+                    }
+                }
+            }
+        }
+        let spans_shards = request.modifiers().needs_coordinator()
+            || self.node.commands().spans_shards(request.keys(), request.calls());
+        let mut response = self.send_until_final(request, spans_shards, large_reply, deadline).await?;
+        if request.has_scripts() {
+            self.report_script_reads(request, &mut response.body);
+            Box::pin(self.publish_script_messages(&mut response.body)).await;
+        }
+        check_not_refused(&response.body)?;
+        if spans_shards && request.mode == SingleTxnOrBatchMode::Single {
+            self.restore_single_shard_response(request, &mut response);
+        }
+        Ok(response)
+    }
+
+    /// Sends a request, and again if it was [undone](WriteResult::Undone) for a reason that another attempt removes.
+    /// Each reason is acted on once.
+    async fn send_until_final(
+        self,
+        request: &mut WriteRequest,
+        mut spans_shards: bool,
+        large_reply: LargeReply,
+        mut deadline: Instant,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        let mut large_reply_turn = None;
+        loop {
+            let mut response = if spans_shards {
+                Box::pin(self.write_across_shards(request, deadline)).await?
+            } else if request.encoded_len() <= limits::VALUE_BYTES_MAX {
+                self.send_write(request, deadline).await?
+            } else {
+                Box::pin(self.write_large(request, deadline)).await?
+            };
+            untyped::restore_undone(&mut response.body, request);
+            if response.body.was_undone_by(FailureKind::OtherShards) && !spans_shards {
+                self.node.commands().note_rerouted_scripts(request);
+                spans_shards = true;
+            } else if response.body.was_undone_by(FailureKind::ReplyTooLarge)
+                && large_reply == LargeReply::Allowed
+                && large_reply_turn.is_none()
+                && ReleaseVersion::V0_3 <= self.node.cluster_release()
+            {
+                deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
+                large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
+            } else {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Makes the response to a single command, which only its modifiers took across shards, that of its key's shard.
+    fn restore_single_shard_response(self, request: &WriteRequest, response: &mut ShardResponse<WriteResult>) {
+        let header = &mut response.header;
+        header.shard = request.slot().and_then(self.node.commands().slot_to_shard_fn()).unwrap_or(header.shard);
+        // Those were of the coordinator.
+        (header.leader, header.term) = (None, LeaderTerm::default());
+        if let WriteResult::Executed { results, .. } = &mut response.body
+            && let KeyCommandResult::OfShard { result, revision, log_time } = results[0].clone()
+        {
+            (results[0], header.applied, header.log_time) = (*result, revision, log_time);
+        }
+    }
+
+    fn send_write(
+        self,
+        request: &WriteRequest,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<ShardResponse<WriteResult>, RequestError>> {
+        self.inner.router.route_and_serve_with_retries(request, self.node.forwarding, deadline)
+    }
+
+    pub(crate) fn new_batch_context(self) -> BatchExecutionContext {
+        let release = self.node.cluster_release();
+        let value_bytes_max =
+            if release < ReleaseVersion::V0_3 { 0 } else { self.node.tuning().request_limits.value_bytes_max };
+        BatchExecutionContext {
+            release,
+            value_bytes_max: u32::try_from(value_bytes_max).expect("the setting is bounded"),
+            output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
+            visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
+            seed: runtime::task_rng().random(),
+            ..BatchExecutionContext::default()
+        }
+    }
+
+    /// Reports what scripts were denied, publishes their messages, and removes those from their replies.
+    async fn publish_script_messages(self, result: &mut WriteResult) {
+        let WriteResult::Executed { results, .. } = result else { return };
+        for result in results {
+            let KeyCommandResult::Output(output) = result else { continue };
+            if output.failed_with(FailureKind::NoPermission) {
+                self.node.report_denied(&AccessDenied::Key("EVAL"));
+            }
+            let RedisReply::WithMessages(reply, messages) = output else { continue };
+            for ScriptPublishedMessage { is_sharded, channel, payload } in messages {
+                let to = if *is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
+                self.node.events().publish(to, channel, payload).await.expect("its name was checked");
+            }
+            *output = std::mem::replace(reply, RedisReply::Nil);
+        }
+    }
+
+    /// Returns the shards for a request about all keys: all, or without forwarding those led here.
+    fn all_or_locally_led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
+        if self.node.forwarding != ForwardingMode::Proxy {
+            let led = |shard: Shard| shard.leadership().leader == Some(shard.replica_id());
+            shards.retain(|shard| self.inner.replicas.get(*shard).is_some_and(led));
+        }
+        Ok(shards)
+    }
+
+    /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.
+    pub async fn put_sequential(
+        self,
+        (prefix, value): (Key, Value),
+        ttl: Option<TtlMs>,
+        deadline: Instant,
+    ) -> Result<(Key, Revision), RequestError> {
+        let modifiers = RequestModifiers { is_sequential: true, ..RequestModifiers::default() }.boxed();
+        let request = WriteRequest { modifiers, ..KeyCommand::Put { key: prefix.clone(), value, ttl }.into() };
+        let response = self.write(request, deadline).await?;
+        let [_, KeyCommandResult::Session(result)] = response.body.results() else { unreachable!("it is numbered") };
+        let SessionResult::Number(number) = **result else { unreachable!("it is numbered") };
+        Ok((sequential_key(&prefix, number), response.header.applied))
+    }
+}
+
+/// Turns what sessions or an idempotency key have refused into an error.
+pub(super) fn check_not_refused(result: &WriteResult) -> Result<(), RequestError> {
+    let WriteResult::Aborted { reason, .. } = *result else { return Ok(()) };
+    match reason {
+        AbortReason::Session(error) => Err(RequestError::NotApplied(RequestRefusal::Session(error))),
+        AbortReason::Idempotency(IdempotencyError::ReplyNotKept) => {
+            Err(RequestError::Unknown(UnknownOutcomeCause::ReplyNotKept))
+        }
+        AbortReason::Idempotency(error) => Err(RequestError::NotApplied(RequestRefusal::Idempotency(error))),
+        AbortReason::Increment(_) | AbortReason::WrongType | AbortReason::ReadTooLarge => Ok(()),
+    }
+}

@@ -1,0 +1,652 @@
+//! Views: a collection, a read's reply or a whole shard, as of one moment, read in parts while the data goes on changing.
+//!
+//! A view is a clone at some replica of the key's shard. It is free to take, and then retains what
+//! later writes replace: at worst the whole collection. So a node bounds the size of its views, and
+//! drops one whose reader has vanished.
+//!
+//! ```text
+//!   request   version u8 = 1 | 1 open   key | min applied u64
+//!                            | 2 read   view u64 | start u64
+//!                            | 3 close  view u64
+//!                            | 4 open a reply  query | consistency | is extra u8
+//!                            | 5 read a reply  view u64 | page u64
+//!                            | 6 open a shard  token u64
+//!                            | 7 read a shard  view u64 | page u64
+//!   answer    to open   option (view u64 | type u8 | option expires in ms u64)
+//!             to read   option next u64 | words: list32 of bytes32 | option list32 of ends u64
+//!             to 4      header | guarantee | view u64 | first page
+//!             to 5      page: list32 of parts
+//!             to 6      view u64 | summary of the shard
+//!             to 7      compressed content: bytes32
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, TtlMs};
+use steadfast_codec::{Decode, Encode, LIST32, OptionalValueCodec, layout, limits};
+use steadfast_state::commands::paged::{PagedReply, ReplyPart};
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::permissions::{AccessDenied, CommandPermission};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Keys;
+use crate::backup::BackedUpShard;
+use crate::backup::cursor::ShardContentCursor;
+use crate::node::api::{
+    Collection, CollectionItemPage, FreshnessGuarantee, ReadConsistency, ResponseHeader, ShardResponse, ValueType,
+};
+use crate::node::context::NodeContext;
+use crate::node::replicas::LocalReplicas;
+use crate::replica::lookup::ShardReadError;
+use crate::replica::read::paged::{PagedQuery, PagedRead};
+use crate::replica::stages::StageTicket;
+use crate::routing::read::{add_transit_to_staleness, read_shard};
+use crate::service::Node;
+use crate::service::release::supports_cursor_frames;
+use crate::sys::runtime;
+use crate::transport::frame::{self, PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::link::PeerResponseError;
+
+const VERSION: u8 = 1;
+const VIEWS_MAX: usize = 256;
+/// The collections of a node's views may take 1/N of `memory_max`. A single one may be larger.
+const VIEWS_MEMORY_DIVISOR: u64 = 4;
+/// How long a view is kept without a read: longer than a client may stall a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between checks for such views.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a replica may take to catch up before the next one is asked.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a node may take to open a view before the next one is asked.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The pause between attempts to open a reply doubles up to this: each may build it.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
+/// Most memory of a reply that must be built, however much or little the node has.
+const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CollectionViewError {
+    #[error(transparent)]
+    Denied(#[from] AccessDenied),
+    /// No replica opened one, and the cluster has nodes of a release that cannot.
+    #[error("views need release {} on a node with a replica of the key", ReleaseVersion::V0_3)]
+    OldRelease,
+    /// The replicas have too many views. Others will close.
+    #[error("too many large values are being read")]
+    Overloaded,
+    /// No replica responded in time, or the view is gone.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<CollectionViewError> for Failure {
+    fn from(error: CollectionViewError) -> Self {
+        let kind = match error {
+            CollectionViewError::Denied(_) => FailureKind::NoPermission,
+            CollectionViewError::OldRelease => {
+                return Self::limit_exceeded(format!("the answer would be too large: {error}; finish the upgrade"));
+            }
+            CollectionViewError::Overloaded | CollectionViewError::Unavailable(_) => FailureKind::TryAgain,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+/// A view that some replica keeps. Dropping it frees the view.
+#[derive(Debug)]
+struct OpenView {
+    node: Node,
+    /// The node that keeps the view, and the group of its replica.
+    holder: (NodeId, GroupId),
+    number: u64,
+}
+
+/// A view of a reply.
+#[derive(Debug)]
+pub(super) struct ReplyView {
+    view: OpenView,
+    page: std::vec::IntoIter<ReplyPart>,
+    page_number: u64,
+}
+
+/// A view of a collection. Dropping it frees the view.
+#[derive(Debug)]
+pub struct CollectionSnapshotHandle {
+    view: OpenView,
+    key: Key,
+    opened: OpenedCollectionViewInfo,
+    /// The index of the next item. `None`: all were read.
+    next: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum CollectionViewRequest {
+    Open {
+        key: Key,
+        min_applied: Revision,
+    },
+    Read {
+        view: u64,
+        start: u64,
+    },
+    Close {
+        view: u64,
+    },
+    /// An extra view is admitted in any case: its reader has another here, and would wait for itself.
+    OpenReply {
+        query: PagedQuery,
+        consistency: ReadConsistency,
+        is_extra: bool,
+    },
+    /// The next page, or the last one again.
+    ReadReply {
+        view: u64,
+        page: u64,
+    },
+    /// The state that a leader has kept for a cut.
+    OpenShard {
+        token: u64,
+    },
+    ReadShard {
+        view: u64,
+        page: u64,
+    },
+}
+
+/// A view of a shard.
+#[derive(Debug)]
+pub(crate) struct WholeShardView {
+    view: OpenView,
+    pub(crate) summary: BackedUpShard,
+    page_number: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct ReplyPage {
+    parts: Vec<ReplyPart>,
+}
+
+#[derive(Debug)]
+struct OpenedReplyInfo {
+    header: ResponseHeader,
+    guarantee: FreshnessGuarantee,
+    view: u64,
+    first: ReplyPage,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OpenedCollectionViewInfo {
+    view: u64,
+    kind: ValueType,
+    expires_in_ms: Option<u64>,
+}
+
+layout!(enum CollectionViewRequest, "request for a view" {
+    1 => Open { key, min_applied },
+    2 => Read { view, start },
+    3 => Close { view },
+    4 => OpenReply { query, consistency, is_extra },
+    5 => ReadReply { view, page },
+    6 => OpenShard { token },
+    7 => ReadShard { view, page },
+});
+layout!(
+    struct ReplyPage {
+        parts: LIST32,
+    }
+);
+layout!(struct OpenedReplyInfo { header, guarantee, view, first });
+layout!(struct OpenedCollectionViewInfo { view, kind, expires_in_ms });
+layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionalValueCodec(LIST32) });
+
+pub(crate) struct CollectionViewStore {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    table: Arc<Mutex<CollectionViewTable>>,
+}
+
+#[derive(Default)]
+struct CollectionViewTable {
+    views: BTreeMap<u64, StoredCollectionView>,
+    has_sweeper: bool,
+}
+
+struct StoredCollectionView {
+    content: ViewContent,
+    /// The most memory that it keeps alive.
+    bytes: u64,
+    /// Views that agree in this share that memory.
+    shared_value: Option<(GroupId, Bytes, Revision)>,
+    used_at: Instant,
+}
+
+#[derive(Clone)]
+enum ViewContent {
+    /// With the shard's time as of the view.
+    Collection(Collection, LogTime),
+    Reply(Arc<Mutex<ReplyCursor>>),
+    Shard(Arc<tokio::sync::Mutex<ShardContentCursor>>),
+}
+
+struct ReplyCursor {
+    rest: PagedReply,
+    /// The last page, encoded, in case its response is lost.
+    page: Bytes,
+    page_number: u64,
+}
+
+impl Keys<'_> {
+    /// Opens a view of a collection, no older than the read that `seen` describes. `None`: the key
+    /// holds no collection any more.
+    pub async fn open_collection_view(
+        self,
+        key: Key,
+        seen: &ResponseHeader,
+        deadline: Instant,
+    ) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
+        self.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
+        let request = CollectionViewRequest::Open { key: key.clone(), min_applied: seen.applied };
+        loop {
+            let mut error = CollectionViewError::Unavailable(format!("shard {} is unreachable", seen.shard));
+            for holder in self.view_host_candidates(seen.shard, seen.node) {
+                match self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await {
+                    Ok(opened) => {
+                        let Some(opened): Option<OpenedCollectionViewInfo> = opened else { return Ok(None) };
+                        let view = OpenView { node: self.node.clone(), holder, number: opened.view };
+                        return Ok(Some(CollectionSnapshotHandle { view, key, opened, next: Some(0) }));
+                    }
+                    Err(refused) => error.merge(refused),
+                }
+            }
+            self.pause_or_give_up(error, RETRY_PAUSE, deadline).await?;
+        }
+    }
+
+    /// Runs a read at a replica, this node's if it can, which keeps the reply. `others` are the reader's open views.
+    pub(super) async fn open_reply_view(
+        self,
+        (shard, query): (ShardId, PagedQuery),
+        consistency: ReadConsistency,
+        others: &[ReplyView],
+        deadline: Instant,
+    ) -> Result<ShardResponse<ReplyView>, CollectionViewError> {
+        let (here, mut pause) = (self.inner.ctx.node_id(), RETRY_PAUSE);
+        loop {
+            let mut error = CollectionViewError::Unavailable(format!("shard {shard} is unreachable"));
+            for holder in self.view_host_candidates(shard, here) {
+                let is_extra = others.iter().any(|other| other.view.holder.0 == holder.0);
+                let request = CollectionViewRequest::OpenReply { query: query.clone(), consistency, is_extra };
+                let started = Instant::now();
+                match self.send_view_request(holder, &request, deadline).await {
+                    Ok(OpenedReplyInfo { header, guarantee, view: number, first }) => {
+                        let view = OpenView { node: self.node.clone(), holder, number };
+                        let view = ReplyView { view, page: first.parts.into_iter(), page_number: 0 };
+                        let mut response = ShardResponse::new(header, guarantee, view);
+                        if holder.0 != here {
+                            add_transit_to_staleness(&mut response, started.elapsed(), consistency)
+                                .map_err(|why| CollectionViewError::Unavailable(why.to_string()))?;
+                        }
+                        return Ok(response);
+                    }
+                    Err(refused) => error.merge(refused),
+                }
+            }
+            self.pause_or_give_up(error, pause, deadline).await?;
+            pause = RETRY_PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    pub(crate) async fn open_shard_view(
+        self,
+        (shard, ticket): (ShardId, StageTicket),
+    ) -> Result<WholeShardView, CollectionViewError> {
+        let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
+        let holder = (ticket.position.term.leader.node(), group);
+        let request = CollectionViewRequest::OpenShard { token: ticket.token };
+        let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
+        let (number, summary) = opened.map_err(|refused| CollectionViewError::Unavailable(refused.text))?;
+        Ok(WholeShardView { view: OpenView { node: self.node.clone(), holder, number }, summary, page_number: 0 })
+    }
+
+    /// Follows a round in which no replica opened a view.
+    async fn pause_or_give_up(
+        self,
+        error: CollectionViewError,
+        pause: Duration,
+        deadline: Instant,
+    ) -> Result<(), CollectionViewError> {
+        if self.node.cluster_release() < ReleaseVersion::V0_3 && error != CollectionViewError::Overloaded {
+            return Err(CollectionViewError::OldRelease);
+        }
+        if deadline <= Instant::now() {
+            return Err(error);
+        }
+        sleep(pause).await;
+        Ok(())
+    }
+
+    /// Returns the nodes that may keep a view of a shard: this one first, then `current`, which is
+    /// known to be up to date.
+    fn view_host_candidates(self, shard: ShardId, current: NodeId) -> Vec<(NodeId, GroupId)> {
+        let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
+        let Some(record) = table.shard_record(shard) else { return Vec::new() };
+        let mut nodes = ctx.other_nodes(&table.cluster_map().current_and_pending_replicas(shard));
+        nodes.retain(|node| ctx.transport().peer(*node).is_some_and(|it| supports_cursor_frames(&it)));
+        nodes.sort_by_key(|node| *node != current);
+        let here = self.inner.replicas.get(shard).map(|_| ctx.node_id());
+        here.into_iter().chain(nodes).map(|node| (node, record.group)).collect()
+    }
+
+    /// Sends a request to a node, possibly this one. No response is [`PeerRefusalReason::NotNow`].
+    async fn send_view_request<T: Decode>(
+        self,
+        (node, group): (NodeId, GroupId),
+        request: &CollectionViewRequest,
+        deadline: Instant,
+    ) -> Result<T, PeerRequestRefusal> {
+        if node == self.inner.ctx.node_id() {
+            return Ok(T::from_bytes(self.inner.views.serve_request(group, request.clone()).await?)?);
+        }
+        let silent = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("{node} did not answer"));
+        let peer = self.inner.ctx.transport().peer(node).ok_or_else(silent)?;
+        let waiting = peer.request(frame::PeerRequestKind::View, group, (VERSION, request).to_bytes());
+        match timeout_at(deadline, waiting.map_err(|_not_sent| silent())?).await {
+            Ok(Ok(response)) => Ok(T::from_bytes(response)?),
+            Ok(Err(PeerResponseError::Refused(refused))) => Err(refused),
+            Ok(Err(PeerResponseError::Lost { .. })) | Err(_) => Err(silent()),
+        }
+    }
+}
+
+impl CollectionViewError {
+    /// Adds another replica's refusal. That one is overloaded says the most.
+    fn merge(&mut self, refused: PeerRequestRefusal) {
+        if refused.reason == PeerRefusalReason::Overloaded {
+            *self = Self::Overloaded;
+        } else if *self != Self::Overloaded {
+            *self = Self::Unavailable(refused.text);
+        }
+    }
+}
+
+impl OpenView {
+    /// Asks the holder, again if need be.
+    async fn read<T: Decode>(
+        &self,
+        request: &CollectionViewRequest,
+        deadline: Instant,
+    ) -> Result<T, CollectionViewError> {
+        loop {
+            let refused = match self.node.keys().send_view_request(self.holder, request, deadline).await {
+                Ok(page) => return Ok(page),
+                Err(refused) => refused,
+            };
+            let is_transient = matches!(refused.reason, PeerRefusalReason::NotNow | PeerRefusalReason::Overloaded);
+            if !is_transient || deadline <= Instant::now() {
+                return Err(CollectionViewError::Unavailable(refused.text));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+impl ReplyView {
+    /// Returns the next part, if it has arrived.
+    pub(super) fn peek(&self) -> Option<&ReplyPart> {
+        self.page.as_slice().first()
+    }
+
+    /// Must not be called after the last part.
+    pub(super) async fn next_part(&mut self) -> Result<ReplyPart, CollectionViewError> {
+        if self.peek().is_none() {
+            let request = CollectionViewRequest::ReadReply { view: self.view.number, page: self.page_number + 1 };
+            let page: ReplyPage =
+                Box::pin(self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT)).await?;
+            (self.page, self.page_number) = (page.parts.into_iter(), self.page_number + 1);
+        }
+        self.page.next().ok_or_else(|| CollectionViewError::Unavailable("the reply ended early".to_owned()))
+    }
+}
+
+impl WholeShardView {
+    /// `None`: there is no more.
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Bytes>, CollectionViewError> {
+        self.page_number += 1;
+        Ok(Some(self.read_page().await?).filter(|page| !page.is_empty()))
+    }
+
+    pub(crate) async fn keep_alive(&self) -> Result<(), CollectionViewError> {
+        self.read_page().await.map(drop)
+    }
+
+    async fn read_page(&self) -> Result<Bytes, CollectionViewError> {
+        let request = CollectionViewRequest::ReadShard { view: self.view.number, page: self.page_number };
+        self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await
+    }
+}
+
+impl CollectionSnapshotHandle {
+    pub fn kind(&self) -> ValueType {
+        self.opened.kind
+    }
+
+    /// Returns what was left of the key's time to live when the view was opened.
+    pub fn expires_in(&self) -> Option<TtlMs> {
+        self.opened.expires_in_ms.map(TtlMs)
+    }
+
+    /// Returns the next items. `None`: there are no more.
+    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, CollectionViewError> {
+        let Some(start) = self.next else { return Ok(None) };
+        self.view.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &self.key))?;
+        let request = CollectionViewRequest::Read { view: self.view.number, start };
+        let page: CollectionItemPage = self.view.read(&request, deadline).await?;
+        self.next = page.next;
+        Ok(Some(page))
+    }
+}
+
+impl Drop for OpenView {
+    fn drop(&mut self) {
+        let ((node, group), view, inner) = (self.holder, self.number, &self.node.inner);
+        if node == inner.ctx.node_id() {
+            inner.views.close_view(view);
+        } else if let Some(peer) = inner.ctx.transport().peer(node) {
+            // If this does not arrive, the view expires.
+            let request = (VERSION, CollectionViewRequest::Close { view }).to_bytes();
+            drop(peer.request(frame::PeerRequestKind::View, group, request));
+        }
+    }
+}
+
+impl CollectionViewStore {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
+        Self { ctx, replicas, table: Arc::default() }
+    }
+
+    pub(crate) async fn handle_view_request(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        self.serve_request(group, CollectionViewRequest::from_versioned(body, VERSION, "a request for a view")?).await
+    }
+
+    async fn serve_request(&self, group: GroupId, request: CollectionViewRequest) -> Result<Bytes, PeerRequestRefusal> {
+        match request {
+            CollectionViewRequest::Open { key, min_applied } => {
+                Ok(self.open_view(group, &key, min_applied).await?.to_bytes())
+            }
+            CollectionViewRequest::Read { view, start } => Ok(self.read_page(view, start)?.to_bytes()),
+            CollectionViewRequest::Close { view } => {
+                self.close_view(view);
+                Ok(Bytes::new())
+            }
+            CollectionViewRequest::OpenReply { query, consistency, is_extra } => {
+                Ok(Box::pin(self.open_reply(group, query, consistency, is_extra)).await?.to_bytes())
+            }
+            CollectionViewRequest::ReadReply { view, page } => self.read_reply(view, page),
+            CollectionViewRequest::OpenShard { token } => Ok(self.open_shard(group, token)?.to_bytes()),
+            CollectionViewRequest::ReadShard { view, page } => {
+                let Some(ViewContent::Shard(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
+                let page = cursor.lock().await.read(page).await;
+                Ok(page.ok_or_else(out_of_order_refusal)?.to_bytes())
+            }
+        }
+    }
+
+    /// It is not counted: if it retains too much, [writes slow down](crate::replica::write::headroom), as for a snapshot.
+    fn open_shard(&self, group: GroupId, token: u64) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
+        let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
+        let state = state.ok_or_else(|| self.gone_refusal())?;
+        let summary = BackedUpShard::of(group.shard, &state);
+        let cursor = ShardContentCursor::new(state, self.ctx.io.disk.io_thread_mode());
+        let content = ViewContent::Shard(Arc::new(cursor.into()));
+        let view = StoredCollectionView { content, bytes: 0, shared_value: None, used_at: Instant::now() };
+        Ok((self.admit(view, true)?, summary))
+    }
+
+    async fn open_view(
+        &self,
+        group: GroupId,
+        key: &Key,
+        min_applied: Revision,
+    ) -> Result<Option<OpenedCollectionViewInfo>, PeerRequestRefusal> {
+        let behind = || self.behind_refusal(group);
+        let shard = self.replicas.get_by_group(group).ok_or_else(behind)?;
+        let found = shard.clone_collection(key, min_applied, Instant::now() + CATCH_UP_TIMEOUT).await;
+        let Some((collection, now, expires_in)) = found.map_err(|_unread| behind())? else {
+            return Ok(None);
+        };
+        let (kind, bytes) = (collection.kind(), collection.accounted_bytes());
+        let content = ViewContent::Collection(collection, now);
+        let view =
+            self.admit(StoredCollectionView { content, bytes, shared_value: None, used_at: Instant::now() }, false)?;
+        Ok(Some(OpenedCollectionViewInfo { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
+    }
+
+    async fn open_reply(
+        &self,
+        group: GroupId,
+        query: PagedQuery,
+        consistency: ReadConsistency,
+        is_extra: bool,
+    ) -> Result<OpenedReplyInfo, PeerRequestRefusal> {
+        let shard = self.replicas.get_by_group(group).ok_or_else(|| self.behind_refusal(group))?;
+        let built_bytes_max = self.bytes_max().clamp(BUILT_BYTES_RANGE.0, BUILT_BYTES_RANGE.1);
+        let read = PagedRead { query, memory_bytes_max: usize::try_from(built_bytes_max).expect("a GiB at most") };
+        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+        let response = if shard.is_leader() || matches!(consistency, ReadConsistency::Stale { .. }) {
+            read_shard(&shard, &read, consistency, deadline).await
+        } else {
+            shard.read_by_index(&read, deadline).await
+        };
+        let ShardResponse { header, guarantee, body: mut rest, .. } = response.map_err(|error| {
+            if error == ShardReadError::Overloaded { overloaded_refusal() } else { self.behind_refusal(group) }
+        })?;
+        let shared_value = rest.shared_value.take().map(|(key, revision)| (group, key, revision));
+        let (bytes, first) = (rest.held_bytes, ReplyPage { parts: rest.next_page() });
+        let cursor = ReplyCursor { rest, page: Bytes::new(), page_number: 0 };
+        let content = ViewContent::Reply(Arc::new(Mutex::new(cursor)));
+        let view =
+            self.admit(StoredCollectionView { content, bytes, shared_value, used_at: Instant::now() }, is_extra)?;
+        Ok(OpenedReplyInfo { header, guarantee, view, first })
+    }
+
+    fn behind_refusal(&self, group: GroupId) -> PeerRequestRefusal {
+        let text = format!("{} has no up-to-date replica of {group}", self.ctx.node_id());
+        PeerRequestRefusal::new(PeerRefusalReason::NotNow, text)
+    }
+
+    fn bytes_max(&self) -> u64 {
+        self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX) / VIEWS_MEMORY_DIVISOR
+    }
+
+    /// Keeps a view if there is room, and returns its number.
+    fn admit(&self, view: StoredCollectionView, is_extra: bool) -> Result<u64, PeerRequestRefusal> {
+        let mut table = self.table.lock();
+        let mut counted = BTreeSet::new();
+        let mut own_bytes = |view: &StoredCollectionView| {
+            if view.shared_value.clone().is_none_or(|value| counted.insert(value)) { view.bytes } else { 0 }
+        };
+        let (held, more) = (table.views.values().map(&mut own_bytes).sum::<u64>(), own_bytes(&view));
+        let fits = held == 0 || more == 0 || held + more <= self.bytes_max();
+        if !(is_extra || fits && table.views.len() < VIEWS_MAX) {
+            return Err(overloaded_refusal());
+        }
+        // Random, so that a number from before a restart names no other view.
+        let number = runtime::task_rng().random();
+        table.views.insert(number, view);
+        if !std::mem::replace(&mut table.has_sweeper, true) {
+            self.ctx.tasks.add(runtime::spawn(sweep_idle_views(Arc::downgrade(&self.table))));
+        }
+        Ok(number)
+    }
+
+    /// Returns a view's content, and notes that it is in use.
+    fn use_view(&self, view: u64) -> Option<ViewContent> {
+        self.table.lock().views.get_mut(&view).map(|kept| {
+            kept.used_at = Instant::now();
+            kept.content.clone()
+        })
+    }
+
+    fn gone_refusal(&self) -> PeerRequestRefusal {
+        let text = format!("{} has restarted, or the view was idle too long", self.ctx.node_id());
+        PeerRequestRefusal::new(PeerRefusalReason::NoReplica, text)
+    }
+
+    fn read_page(&self, view: u64, start: u64) -> Result<CollectionItemPage, PeerRequestRefusal> {
+        let Some(ViewContent::Collection(collection, now)) = self.use_view(view) else {
+            return Err(self.gone_refusal());
+        };
+        Ok(CollectionItemPage::from_collection(&collection, start, now))
+    }
+
+    fn read_reply(&self, view: u64, page: u64) -> Result<Bytes, PeerRequestRefusal> {
+        let Some(ViewContent::Reply(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
+        let mut cursor = cursor.lock();
+        if page == cursor.page_number + 1 {
+            cursor.page = ReplyPage { parts: cursor.rest.next_page() }.to_bytes();
+            cursor.page_number = page;
+        } else if page != cursor.page_number {
+            return Err(out_of_order_refusal());
+        }
+        Ok(cursor.page.clone())
+    }
+
+    fn close_view(&self, view: u64) {
+        // The collection is freed after the lock is released.
+        let closed = self.table.lock().views.remove(&view);
+        drop(closed);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn view_count(&self) -> usize {
+        self.table.lock().views.len()
+    }
+}
+
+/// Drops idle views, until there are none at all.
+async fn sweep_idle_views(table: Weak<Mutex<CollectionViewTable>>) {
+    loop {
+        sleep(SWEEP_INTERVAL).await;
+        let Some(table) = table.upgrade() else { return };
+        let mut table = table.lock();
+        table.views.retain(|_, kept| kept.used_at.elapsed() < IDLE_TIMEOUT);
+        table.has_sweeper = !table.views.is_empty();
+        if !table.has_sweeper {
+            return;
+        }
+    }
+}
+
+fn out_of_order_refusal() -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::Malformed, "pages are read in order")
+}
+
+fn overloaded_refusal() -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::Overloaded, CollectionViewError::Overloaded.to_string())
+}

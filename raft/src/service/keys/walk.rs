@@ -1,0 +1,120 @@
+//! Iteration over all keys, one shard after another. Unlike a [listing](super::scan) it is not
+//! sorted across shards, so a page costs the same however many shards there are.
+//!
+//! A key that exists throughout a walk is returned exactly once.
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Database, ShardId};
+use steadfast_state::permissions::CommandPermission;
+use tokio::time::{Instant, timeout_at};
+
+use super::Keys;
+use crate::node::api::{
+    ForwardingMode, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, RequestRefusal,
+};
+use crate::node::elapsed_ms;
+use crate::service::Node;
+
+#[derive(Clone, Debug)]
+pub struct ClusterKeyIterator {
+    node: Node,
+    db: Database,
+    /// The shards that it covers, ascending.
+    pub(crate) shards: Vec<ShardId>,
+    /// The parts of its prefix that the caller may list, ascending and disjoint.
+    prefixes: Vec<Bytes>,
+    /// The current one of `shards`, and of `prefixes`.
+    shard_index: usize,
+    prefix_index: usize,
+    /// The least key of the current shard that has not been returned.
+    from: Bytes,
+}
+
+impl Keys<'_> {
+    /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
+    pub async fn iterate_keys(self, db: Database, prefix: &[u8]) -> Result<ClusterKeyIterator, RequestError> {
+        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
+        if self.node.forwarding != ForwardingMode::Proxy {
+            self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
+        }
+        Ok(ClusterKeyIterator {
+            // A shard whose leader moves away during a page is still read.
+            node: self.node.with_forwarding(ForwardingMode::Proxy),
+            shards: self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?,
+            db,
+            prefixes,
+            shard_index: 0,
+            prefix_index: 0,
+            from: Bytes::new(),
+        })
+    }
+
+    /// Waits until each replica here knows its leader: during an election no node would list the shard.
+    async fn wait_for_leaders(self) -> Result<(), RequestRefusal> {
+        let started = Instant::now();
+        for shard in self.inner.replicas.all_data_shard_ids_in_cluster()? {
+            let Some(replica) = self.inner.replicas.get(shard) else { continue };
+            loop {
+                let leadership = replica.leadership();
+                if leadership.leader.is_some() {
+                    break;
+                }
+                let changed = replica.wait_leadership_change_from(&leadership);
+                if timeout_at(started + limits::READ_TIMEOUT_DEFAULT, changed).await.is_err() {
+                    return Err(RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ClusterKeyIterator {
+    /// Returns the shard and the key at which it resumes. `None`: it is complete.
+    pub fn position(&self) -> Option<(ShardId, &Bytes)> {
+        Some((*self.shards.get(self.shard_index)?, &self.from))
+    }
+
+    /// Moves to a key of the shard with this index.
+    pub(crate) fn seek(&mut self, shard_index: usize, from: Bytes) {
+        (self.shard_index, self.prefix_index, self.from) = (shard_index, 0, from);
+    }
+
+    /// Returns up to `count` keys, and at most [`limits::PAGE_KEYS_MAX`]. A short or empty page is
+    /// not the end. After an error the walk must not be used.
+    pub async fn next_keys(&mut self, count: usize) -> Result<Vec<ListedKey>, RequestError> {
+        let (count, mut keys) = (count.clamp(1, limits::PAGE_KEYS_MAX), Vec::new());
+        while let Some(&shard) = self.shards.get(self.shard_index) {
+            let Some(prefix) = self.prefixes.get(self.prefix_index) else {
+                self.seek(self.shard_index + 1, Bytes::new());
+                continue;
+            };
+            // One key more, to resume at: clients often delete the keys that they were given.
+            let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
+            let scan = KeyScanRangeAndLimits {
+                db: self.db,
+                from: self.from.clone(),
+                prefix: prefix.clone(),
+                keys_max: u32::try_from(asked).expect("a page is small"),
+                bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
+                with_values: false,
+            };
+            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+            let scanned = self.node.keys().scan_shard(shard, scan, ReadConsistency::Linearizable, deadline);
+            let page = scanned.await?.body;
+            let is_full = page.keys.len() == asked;
+            keys.extend(page.keys);
+            self.from = match page.covered_up_to {
+                None if keys.len() <= count => {
+                    self.prefix_index += 1;
+                    continue;
+                }
+                Some(upto) if !is_full => [&upto[..], b"\0"].concat().into(),
+                None | Some(_) => keys.pop().expect("the page is full").key,
+            };
+            break;
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,46 @@
+//! What the cluster may do, given the oldest release among its nodes (decision 7).
+
+use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_state::machine::meta::ClusterMap;
+use tokio::time::Instant;
+
+use super::Node;
+use crate::node::api::{RequestError, RequestRefusal};
+use crate::transport::peer::PeerHandle;
+
+impl Node {
+    /// Returns the release that all nodes run, as far as this one knows.
+    pub fn cluster_release(&self) -> ReleaseVersion {
+        self.inner.ctx.with_cluster_map(ClusterMap::release)
+    }
+
+    /// Refuses what 0.2 lacks, such as long keys, databases and requests across shards, until all nodes know it
+    /// (decision 7).
+    pub async fn check_release_0_3(&self, deadline: Instant) -> Result<(), RequestError> {
+        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        if self.cluster_release() < ReleaseVersion::V0_3 {
+            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_release_0_4(&self) -> bool {
+        ReleaseVersion::V0_4 <= self.cluster_release()
+    }
+
+    pub(super) async fn check_db_supported(&self, db: Database, deadline: Instant) -> Result<(), RequestError> {
+        if db == Database::ZERO { Ok(()) } else { self.check_release_0_3(deadline).await }
+    }
+
+    /// Returns the databases that may have keys.
+    pub(super) fn databases(&self) -> impl Iterator<Item = Database> + use<> {
+        let has_all = ReleaseVersion::V0_3 <= self.cluster_release();
+        Database::all().filter(move |db| has_all || *db == Database::ZERO)
+    }
+}
+
+/// Whether a node understands frames about cursors and views: an earlier release does not.
+pub(super) fn supports_cursor_frames(peer: &PeerHandle) -> bool {
+    let release = peer.announcement().and_then(|announced| ReleaseVersion::parse(&announced.build));
+    release.is_some_and(|release| ReleaseVersion::V0_3 <= release)
+}

@@ -1,0 +1,356 @@
+//! Acquiring and releasing a lock, and waiting for its holder to change.
+//!
+//! The queue is replicated, and a place in it is the session's, not the connection's. A waiter here only watches for
+//! the grant, so a client that loses this node asks another, and has kept its place. A client that leaves has
+//! [abandoned](ClaimStep::Abandon) its claim, unless it has asked to keep its place.
+
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, ShardId, Slot};
+use steadfast_state::entry::session::{
+    self, ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionError, SessionId, SessionOperation,
+    SessionResult, lock_wakeup_key, session_wakeup_key,
+};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Sessions;
+use crate::mutant::Mutant;
+use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
+use crate::node::elapsed_ms;
+use crate::replica::waits::KeyWaitRegistration;
+use crate::service::Node;
+use crate::service::waiter::{KeyWaitOrRedirect, KeyWaiter, is_transient, wait_for_key};
+use crate::sys::runtime;
+
+/// A client that has closed its side of the connection may still read a prompt reply, as `nc -N` does. After this long
+/// it is taken to have given up, and perhaps to have gone on at another node.
+const HALF_CLOSE_PATIENCE: Duration = Duration::from_millis(500);
+/// How often the leader is asked if this node has no replica.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same if it has one, which may be cut off from the leader.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+pub struct LockWait {
+    pub wait_max: Duration,
+    /// How long each command may take.
+    pub timeout: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub struct LockRelease {
+    pub lock: LockName,
+    pub session: SessionId,
+    /// That of the grant that is meant. `None`: whatever the session holds or awaits.
+    pub token: Option<u64>,
+}
+
+/// Why a request cannot go on waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitEnd {
+    /// Its client is told where its session stands, and goes on elsewhere.
+    NodeStops,
+    ClientLeft,
+}
+
+impl Sessions<'_> {
+    /// Acquires a lock. Unless it `keeps_place`, the session leaves the queue when the time is up, when the client has
+    /// left, and when this is cancelled.
+    pub async fn acquire_lock(
+        self,
+        request: LockRequest,
+        wait: LockWait,
+        keeps_place: bool,
+        stop: impl Future<Output = WaitEnd> + Send,
+    ) -> Result<ClaimState, RequestError> {
+        let (lock, session, stop) = (request.lock.clone(), request.session, pin!(stop));
+        let mut timer = LockTimer::new(wait, stop);
+        self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
+        // A lock that is free is granted even if no more requests may wait here.
+        let registration = self.register_lock_wait(&session_wakeup_key(session), wait);
+        let may_wait = registration.is_ok() && (keeps_place || !wait.wait_max.is_zero());
+        let (keep, kept) = oneshot::channel();
+        let mut keep = ClaimGuard(Some(keep));
+        let mut state = self.unless_given_up(self.claim(request, may_wait, wait, kept), timer.client_left()).await?;
+        if let ClaimState::Granted { .. } = state {
+            keep.confirm();
+            return Ok(state);
+        }
+        let (registration, ClaimState::Waiting { token }) = (registration?, state) else { return Ok(state) };
+        if keeps_place {
+            keep.confirm();
+        }
+        if Mutant::WaiterGranted.is_enabled() {
+            keep.confirm();
+            return Ok(ClaimState::Granted { token });
+        }
+        let claim = ClaimId { lock, session, token };
+        if !wait.wait_max.is_zero() {
+            state =
+                wait_for_key(GrantWaiter { node: self.node, claim: &claim, timer: &mut timer }, registration).await?;
+        }
+        if !keeps_place && timer.client_left().now_or_never().is_some() {
+            return Ok(ClaimState::Waiting { token });
+        }
+        if matches!(state, ClaimState::Waiting { .. }) && !keeps_place && timer.deadline <= Instant::now() {
+            let leave = leave_operation(claim, ClaimStep::StopWaiting, self.node.has_release_0_4());
+            // If this fails, the session may still be granted the lock, and the client must not be told otherwise.
+            let left = self.run_for_claim(leave, wait.timeout).await;
+            state = left.map_or(state, |now| if now.token() == Some(token) { now } else { ClaimState::NotQueued });
+        }
+        keep.confirm();
+        Ok(state)
+    }
+
+    /// Releases a lock, or leaves its queue.
+    pub async fn release_lock(
+        self,
+        LockRelease { lock, session, token }: LockRelease,
+        deadline: Instant,
+        stop: impl Future<Output = WaitEnd> + Send,
+    ) -> Result<(), RequestError> {
+        self.node.check_release_0_3(deadline).await?;
+        let is_named = token.is_some() || self.node.modifiers.is_some();
+        let is_harmless_if_late = is_named && self.node.has_release_0_4();
+        let release = async {
+            let operation = match token {
+                Some(token) if self.node.has_release_0_4() => {
+                    SessionOperation::Claim { claim: ClaimId { lock, session, token }, step: ClaimStep::Release }
+                }
+                Some(token) => {
+                    let inspect = SessionOperation::InspectClaim { lock: lock.clone(), session };
+                    if self.run_for_claim(inspect, deadline - Instant::now()).await?.token() != Some(token) {
+                        return Err(not_queued());
+                    }
+                    SessionOperation::Release { lock, session }
+                }
+                None => SessionOperation::Release { lock, session },
+            };
+            self.run_session_operation(operation, deadline).await.map(drop)
+        };
+        let client_left = async {
+            if is_harmless_if_late || stop.await != WaitEnd::ClientLeft {
+                pending::<()>().await;
+            }
+        };
+        self.unless_given_up(release, client_left).await
+    }
+
+    /// Inspects a lock once its first holder has another token than `known`, which is 0 for none, or the time is up.
+    pub async fn wait_for_new_holder(
+        self,
+        lock: LockName,
+        known: u64,
+        wait: LockWait,
+        stop: impl Future<Output = WaitEnd> + Send,
+    ) -> Result<LockInfo, RequestError> {
+        let stop = pin!(stop);
+        let timer = LockTimer::new(wait, stop);
+        self.node.check_release_0_3(Instant::now() + wait.timeout).await?;
+        let registration = self.register_lock_wait(&lock_wakeup_key(&lock), wait);
+        let mut waiter = HolderWaiter { node: self.node, lock, known, timer };
+        match waiter.check(false).await? {
+            Some(info) => Ok(info),
+            None => wait_for_key(waiter, registration?).await,
+        }
+    }
+
+    fn register_lock_wait(self, key: &Key, wait: LockWait) -> Result<Option<KeyWaitRegistration>, RequestError> {
+        Ok(match (!wait.wait_max.is_zero()).then(|| self.node.register_key_wait(key)).transpose()? {
+            Some(KeyWaitOrRedirect::Local(registration)) => Some(registration),
+            Some(KeyWaitOrRedirect::Redirect(_)) | None => None,
+        })
+    }
+
+    /// Drops a command whose client has given up: by now it could meet a later claim than the one it was meant for.
+    async fn unless_given_up<T>(
+        self,
+        command: impl Future<Output = Result<T, RequestError>>,
+        client_left: impl Future<Output = ()>,
+    ) -> Result<T, RequestError> {
+        let started = Instant::now();
+        let given_up = async {
+            client_left.await;
+            if !self.inner.ctx.stalls.has_just_paused() {
+                sleep_until(started + HALF_CLOSE_PATIENCE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = given_up => {
+                let shard = self.node.commands().slot_to_shard_fn()(Slot::for_key(session::routing_key())).unwrap_or(ShardId::META);
+                Err(RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) }))
+            }
+            result = command => result,
+        }
+    }
+
+    /// Joins the queue, and abandons the claim unless it is `kept`. A task does both, so no cancellation comes between.
+    async fn claim(
+        self,
+        request: LockRequest,
+        may_wait: bool,
+        wait: LockWait,
+        kept: oneshot::Receiver<()>,
+    ) -> Result<ClaimState, RequestError> {
+        let (node, (reply, replied)) = (self.node.clone(), oneshot::channel());
+        runtime::spawn(async move {
+            // A claim that was joined under the rules of 0.3 has not counted this request.
+            let (lock, session, is_counted) = (request.lock.clone(), request.session, node.has_release_0_4());
+            let state =
+                node.sessions().run_for_claim(SessionOperation::Acquire { request, may_wait }, wait.timeout).await;
+            let token = state.as_ref().ok().and_then(|state| state.token());
+            drop(reply.send(state));
+            if let Some(token) = token
+                && kept.await.is_err()
+            {
+                let abandon = leave_operation(ClaimId { lock, session, token }, ClaimStep::Abandon, is_counted);
+                // The caller may have lost its rights meanwhile.
+                Node::new(Arc::clone(&node.inner)).sessions().run_through_outages(abandon).await;
+            }
+        });
+        replied.await.expect("the task replies, unless it has panicked")
+    }
+
+    /// An unknown outcome ends it too, since to abandon a claim twice could take it from another request.
+    async fn run_through_outages(self, operation: SessionOperation) {
+        while let Err(error) = self.run_for_claim(operation.clone(), limits::TIMEOUT_MAX).await {
+            if !is_transient(&error) || self.inner.ctx.tasks.is_stopping() {
+                return tracing::debug!(?operation, %error, "a claim was not abandoned");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn run_for_claim(self, operation: SessionOperation, timeout: Duration) -> Result<ClaimState, RequestError> {
+        let result = self.run_session_operation(operation, Instant::now() + timeout).await?;
+        let SessionResult::Claim(state) = result else { unreachable!("it answers with a claim") };
+        Ok(state)
+    }
+}
+
+/// Release 0.3 can only leave whichever place the session has, and never gives up a grant.
+fn leave_operation(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionOperation {
+    if has_steps {
+        SessionOperation::Claim { claim, step }
+    } else {
+        SessionOperation::StopWaiting { lock: claim.lock, session: claim.session }
+    }
+}
+
+fn not_queued() -> RequestError {
+    RequestError::NotApplied(RequestRefusal::Session(SessionError::NotQueued))
+}
+
+/// Abandons a claim when it is dropped, unless it was confirmed.
+struct ClaimGuard(Option<oneshot::Sender<()>>);
+
+impl ClaimGuard {
+    fn confirm(&mut self) {
+        // An error means that there is no claim.
+        self.0.take().map(|keep| keep.send(()));
+    }
+}
+
+struct LockTimer<'a, S> {
+    wait: LockWait,
+    deadline: Instant,
+    stop: Pin<&'a mut S>,
+    end: Option<WaitEnd>,
+}
+
+impl<'a, S: Future<Output = WaitEnd>> LockTimer<'a, S> {
+    fn new(wait: LockWait, stop: Pin<&'a mut S>) -> Self {
+        Self { wait, deadline: Instant::now() + wait.wait_max, stop, end: None }
+    }
+
+    async fn stopped(&mut self) -> WaitEnd {
+        match self.end {
+            Some(end) => end,
+            None => *self.end.insert(self.stop.as_mut().await),
+        }
+    }
+
+    async fn client_left(&mut self) {
+        if self.stopped().await != WaitEnd::ClientLeft {
+            pending::<()>().await;
+        }
+    }
+
+    async fn wait_until_next_poll(&mut self, is_registered: bool) {
+        let interval = if is_registered { POLL_INTERVAL_MAX } else { POLL_INTERVAL };
+        let next_poll = self.deadline.min(Instant::now() + interval);
+        tokio::select! {
+            biased;
+            _ = self.stopped() => {}
+            () = sleep_until(next_poll) => {}
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.end.is_some() || self.deadline <= Instant::now()
+    }
+}
+
+struct GrantWaiter<'a, 'b, S> {
+    node: &'a Node,
+    claim: &'a ClaimId,
+    timer: &'a mut LockTimer<'b, S>,
+}
+
+impl<S: Future<Output = WaitEnd>> KeyWaiter for GrantWaiter<'_, '_, S> {
+    type WaitOutcome = ClaimState;
+
+    async fn wait_until_next_check(&mut self, is_registered: bool) {
+        self.timer.wait_until_next_poll(is_registered).await;
+    }
+
+    async fn check(&mut self, _is_woken: bool) -> Result<Option<ClaimState>, RequestError> {
+        let (node, &ClaimId { ref lock, session, token }) = (self.node, self.claim);
+        // If the replica here has applied the grant, it has happened. An earlier grant has another token.
+        let here =
+            node.inner.sessions_replica().map(|it| it.read_applied_state().state.sessions().claim_state(lock, session));
+        if here == Some(Ok(ClaimState::Granted { token })) {
+            return Ok(Some(ClaimState::Granted { token }));
+        }
+        if self.timer.end.is_some() {
+            return Ok(Some(ClaimState::Waiting { token }));
+        }
+        let inspect = SessionOperation::InspectClaim { lock: lock.clone(), session };
+        match node.sessions().run_for_claim(inspect, self.timer.wait.timeout).await {
+            Ok(state) if state.token() != Some(token) => Err(not_queued()),
+            Ok(granted @ ClaimState::Granted { .. }) => Ok(Some(granted)),
+            Err(error) if !is_transient(&error) => Err(error),
+            // The session keeps its place through an outage.
+            Ok(_) | Err(_) => Ok(self.timer.is_over().then_some(ClaimState::Waiting { token })),
+        }
+    }
+}
+
+struct HolderWaiter<'a, S> {
+    node: &'a Node,
+    lock: LockName,
+    known: u64,
+    timer: LockTimer<'a, S>,
+}
+
+impl<S: Future<Output = WaitEnd>> KeyWaiter for HolderWaiter<'_, S> {
+    type WaitOutcome = LockInfo;
+
+    async fn wait_until_next_check(&mut self, is_registered: bool) {
+        self.timer.wait_until_next_poll(is_registered).await;
+    }
+
+    async fn check(&mut self, _is_woken: bool) -> Result<Option<LockInfo>, RequestError> {
+        let info =
+            self.node.sessions().inspect_lock(self.lock.clone(), Instant::now() + self.timer.wait.timeout).await?;
+        let has_changed = info.first_token() != self.known;
+        Ok((has_changed || self.timer.is_over()).then_some(info))
+    }
+}

@@ -1,0 +1,72 @@
+//! Lets a node ask what another reports about itself, so that one address is enough to see a whole cluster. Questions
+//! and answers are the protocol's own; this only carries them.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
+use tokio::time::{Instant, timeout};
+
+use super::Status;
+use crate::node::is_age_within;
+use crate::service::NodeInner;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+
+/// An answer may take long, but a peer that is alive is heard from meanwhile.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Answers a peer's question. `None`: it cannot.
+pub type InspectionHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
+
+/// The part of a node that a question is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InspectionTopic {
+    Http,
+    RedisClients,
+}
+
+impl Status<'_> {
+    /// Only the first call for a topic counts.
+    pub fn set_inspection_handler(self, topic: InspectionTopic, handler: InspectionHandler) {
+        self.inner.inspection_handlers[topic as usize].get_or_init(|| handler);
+    }
+
+    /// Returns a peer's answer, or why there is none.
+    pub async fn inspect_peer(self, node: NodeId, topic: InspectionTopic, question: Bytes) -> Result<Bytes, String> {
+        let (kind, since) = match topic {
+            InspectionTopic::Http => (PeerRequestKind::Inspect, ReleaseVersion::V0_3),
+            InspectionTopic::RedisClients => (PeerRequestKind::RedisClients, ReleaseVersion::V0_4),
+        };
+        let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
+        if peer.is_connected() && peer.release() < Some(since) {
+            return Err(format!("it runs a release before {since}"));
+        }
+        let answer = peer.request(kind, GroupId::default(), question);
+        let (mut answer, started) = (pin!(answer.map_err(|error| error.to_string())?), Instant::now());
+        while started.elapsed() < limits::TIMEOUT_MAX {
+            if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
+                return answer.map_err(|error| error.to_string());
+            }
+            if !is_age_within(peer.heard_ms_ago(), SILENCE_MAX) {
+                break;
+            }
+        }
+        Err("it does not respond".into())
+    }
+}
+
+impl NodeInner {
+    pub(crate) async fn handle_inspection(
+        self: Arc<Self>,
+        topic: InspectionTopic,
+        question: Bytes,
+    ) -> Result<Bytes, PeerRequestRefusal> {
+        let refusal = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "it cannot answer that now");
+        self.inspection_handlers[topic as usize].get().ok_or_else(refusal)?(question).await.ok_or_else(refusal)
+    }
+}
