@@ -9,6 +9,7 @@ use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{CALLS, RedisCall};
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::session::SessionQuery;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,6 +33,7 @@ use crate::transport::offload::RequestOffloader;
 pub(super) enum ForwardedRequest {
     Get(ReadRequest<Key>),
     Calls(ReadRequest<Vec<RedisCall>>),
+    Sessions(ReadRequest<SessionQuery>),
     Write(WriteRequest),
     Keyless(KeylessWriteRequest),
     Change(ShardAdminCommandRequest),
@@ -54,6 +56,7 @@ impl ForwardedRequest {
             request_tag::CALLS => {
                 Self::Calls(ReadRequest { consistency: input.read()?, query: CALLS.get(&mut input)? })
             }
+            request_tag::SESSIONS => Self::Sessions(ReadRequest { consistency: input.read()?, query: input.read()? }),
             request_tag::REQUEST_WRITE => match decode_known_command(&mut input)? {
                 LogCommand::Write(request) if request.slot().is_some() => Self::Write(request),
                 LogCommand::Write(_) | LogCommand::OwnSlots { .. } | LogCommand::Meta(_) | LogCommand::TwoPhase(_) => {
@@ -88,7 +91,7 @@ impl ForwardedRequest {
     /// Returns the shard that it names. `None`: it is for the owner of its keys.
     fn shard(&self) -> Option<ShardId> {
         match self {
-            Self::Get(_) | Self::Calls(_) | Self::Write(_) => None,
+            Self::Get(_) | Self::Calls(_) | Self::Sessions(_) | Self::Write(_) => None,
             Self::Keyless(KeylessWriteRequest { shard, .. })
             | Self::Change(ShardAdminCommandRequest { shard, .. })
             | Self::Tagged(TaggedWrite { shard, .. })
@@ -125,9 +128,10 @@ impl RequestRouter {
         }
         let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
         let thread = match request {
-            ForwardedRequest::Get(_) | ForwardedRequest::Calls(_) | ForwardedRequest::Scan(_) => {
-                runtime::current_thread()
-            }
+            ForwardedRequest::Get(_)
+            | ForwardedRequest::Calls(_)
+            | ForwardedRequest::Sessions(_)
+            | ForwardedRequest::Scan(_) => runtime::current_thread(),
             ForwardedRequest::Write(_) | ForwardedRequest::Keyless(_) | ForwardedRequest::Tagged(_) => {
                 group.shard.0 as usize
             }
@@ -147,6 +151,7 @@ impl RequestRouter {
         match request {
             ForwardedRequest::Get(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Calls(it) => self.serve_and_encode(group, it, deadline).await,
+            ForwardedRequest::Sessions(it) => Box::pin(self.serve_and_encode(group, it, deadline)).await,
             ForwardedRequest::Write(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Keyless(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Change(it) => self.serve_and_encode(group, it, deadline).await,

@@ -4,16 +4,19 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::DecodeError;
 use steadfast_codec::types::{
     BootNumber, Database, Key, LeaderTerm, LogPosition, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch,
     TtlMs, Value,
 };
+use steadfast_codec::{DecodeError, Encode};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::session::{
+    ClaimState, SessionCommand, SessionError, SessionId, SessionOperation, SessionQuery, SessionResult,
+};
 use steadfast_state::entry::tag::WriteId;
 use steadfast_state::values::zset::SortedSet;
 
@@ -216,6 +219,19 @@ fn read_results_round_trip() {
             check_response_round_trip(&read_request(sample_key()), &ok_response(guarantee, found));
         }
     }
+}
+
+#[test]
+fn query_about_sessions_round_trips_and_cannot_be_a_change() {
+    let request = read_request(SessionQuery::new(SessionOperation::Inspect(SessionId(7)).into()).unwrap());
+    let bytes = encode_request(&request, LEFT);
+    assert_eq!(bytes[6..], [21, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 7]);
+    let respond = |body| check_response_round_trip(&request, &ok_response(FreshnessGuarantee::Linearizable, body));
+    assert!(respond(Ok(SessionResult::Claim(ClaimState::Granted { token: 9 }))).ends_with("000103020000000000000009"));
+    assert!(respond(Err(SessionError::OtherUser)).ends_with("000002"));
+    assert_eq!(round_trip_request(&request), Ok(ForwardedRequest::Sessions(request)));
+    let close = [&bytes[..8], &SessionCommand::from(SessionOperation::Close(SessionId(7))).to_bytes()].concat();
+    assert_eq!(ForwardedRequest::decode(close.into()), Err(DecodeError::OutOfBounds { what: "query about sessions" }));
 }
 
 #[test]

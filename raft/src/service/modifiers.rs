@@ -9,7 +9,7 @@ use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
-use steadfast_state::entry::session::{Fence, SessionId, SessionOperation};
+use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -72,7 +72,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         self.check_release_0_3(deadline).await?;
-        let WriteModifiers { fence, session, idempotency_key, restore_attempt } =
+        let WriteModifiers { fence, session, restore_attempt, .. } =
             self.modifiers.as_deref().cloned().unwrap_or_default();
         let mut modifiers = RequestModifiers {
             fence: fence.filter(|_| !Mutant::FenceIgnored.is_enabled()),
@@ -86,24 +86,32 @@ impl Node {
         if modifiers.needs_coordinator() {
             check_key_lengths(request, modifiers.is_sequential)?;
         }
-        if let Some(key) = idempotency_key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) {
-            let idempotency = self.idempotency_for(&key, fingerprint(request, &modifiers))?;
-            self.check_key_unused_here(&idempotency)?;
-            modifiers.idempotency = Some(idempotency);
-        }
+        modifiers.idempotency = self.idempotency(|| fingerprint(request, &modifiers))?;
         request.modifiers = modifiers.boxed();
         Ok(())
     }
 
-    fn idempotency_for(&self, key: &IdempotencyKey, fingerprint: u64) -> Result<Idempotency, RequestError> {
-        let tuning = self.tuning();
-        Ok(Idempotency {
+    /// Returns what makes a command about a lock take effect once, if this node was given an idempotency key.
+    pub(super) fn session_idempotency(&self, command: &SessionCommand) -> Result<Option<Idempotency>, RequestError> {
+        // Release 0.3 heeds no key on such commands.
+        if command.release.is_none() || !command.operation.takes_idempotency_key() {
+            return Ok(None);
+        }
+        self.idempotency(|| session_fingerprint(command.operation.clone()))
+    }
+
+    fn idempotency(&self, fingerprint: impl FnOnce() -> u64) -> Result<Option<Idempotency>, RequestError> {
+        let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
+        let Some(key) = key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) else { return Ok(None) };
+        let idempotency = Idempotency {
             id: key.id_for(&self.caller_identity()?),
             sequence: key.sequence,
-            fingerprint,
-            ttl: TtlMs(u64::try_from(tuning.idempotency_ttl.as_millis()).expect("the setting is bounded")),
+            fingerprint: fingerprint(),
+            ttl: TtlMs(u64::try_from(self.tuning().idempotency_ttl.as_millis()).expect("the setting is bounded")),
             table_bytes_max: self.idempotency_bytes_per_shard(),
-        })
+        };
+        self.check_key_unused_here(&idempotency)?;
+        Ok(Some(idempotency))
     }
 
     pub(super) fn idempotency_bytes_per_shard(&self) -> u64 {
@@ -156,15 +164,17 @@ fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
         same.conditions.clear();
         same.commands.iter_mut().for_each(name_script_by_hash);
     }
-    if let [KeyCommand::Session(command)] = &mut same.commands[..] {
-        (command.release, command.restricted_to) = (None, None);
-        // It depends on the node's load, and on how much of its time a client has left.
-        if let SessionOperation::Acquire { may_wait, .. } = &mut command.operation {
-            *may_wait = false;
-        }
-    }
     let session = modifiers.owner.as_ref().map(|owner| owner.session);
     xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())
+}
+
+/// Hashes what a repeat must have in common with an operation on a lock.
+fn session_fingerprint(mut operation: SessionOperation) -> u64 {
+    // Whether a request may wait depends on the node's load, and on how much of its time a client has left.
+    if let SessionOperation::Acquire { may_wait, .. } = &mut operation {
+        *may_wait = false;
+    }
+    fingerprint(&WriteRequest::session(operation.into()), &RequestModifiers::default())
 }
 
 /// Whether a hash was replaced by its script depends on the node's cache.

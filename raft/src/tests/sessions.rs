@@ -103,6 +103,55 @@ fn session_outlasts_a_loss_of_the_quorum_and_then_expires() {
 }
 
 #[test]
+fn reading_sessions_and_waiting_for_a_lock_log_nothing() {
+    // One of the nodes has no replica of the shard, so its waiters poll.
+    with_hosts(4, |hosts, _| async move {
+        bootstrap(&hosts).await;
+        let (holder, waiter) = (open(&hosts[0], 300 * TTL).await, open(&hosts[0], 300 * TTL).await);
+        let token = acquire_fence(&hosts[0], holder).await.token;
+        let shard = sessions_shard(&hosts);
+        let leader = hosts[leader_of(&hosts, shard)].node.inner.replicas.get(shard).expect("it leads");
+        let wait = LockWait { wait_max: 2 * TTL, timeout: PATIENCE };
+        let read = async |host: &SimHost| {
+            let sessions = host.node.sessions();
+            for _ in 0..50 {
+                assert_eq!(sessions.inspect_lock(lock_name(), deadline()).await.unwrap().first_token(), token);
+                assert_eq!(sessions.inspect(holder, deadline()).await.unwrap().locks, [lock_name()]);
+                assert_eq!(sessions.list(SessionId(0), deadline()).await.unwrap().len(), 2);
+            }
+            let request = LockRequest { lock: lock_name(), session: waiter, permits: 1, value: String::new() };
+            let (claim, lock) = tokio::join!(
+                sessions.acquire_lock(request, wait, true, pending()),
+                sessions.wait_for_new_holder(lock_name(), token, wait, pending())
+            );
+            assert!(matches!(claim, Ok(ClaimState::Waiting { .. })) && lock.unwrap().first_token() == token);
+        };
+        let (before, started) = (leader.stats().commands, Instant::now());
+        join_all(hosts.iter().map(read)).await;
+        let expiry_checks = 1 + started.elapsed().as_millis() / limits::SESSION_CHECK_INTERVAL.as_millis();
+        let logged = u128::from(leader.stats().commands - before);
+        assert!(logged <= expiry_checks + hosts.len() as u128, "{logged} commands, {expiry_checks} checks");
+    });
+}
+
+#[test]
+fn leader_that_was_cut_off_shows_no_grant_that_has_ended() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        let leader = leader_of(&hosts, sessions_shard(&hosts));
+        let (other, session) = (&hosts[(leader + 1) % 3], open(&hosts[0], 30 * TTL).await);
+        acquire_fence(other, session).await;
+        isolate(&fabric, 3, leader);
+        let read = hosts[leader].node.sessions().inspect_lock(lock_name(), deadline());
+        let release_and_heal = async {
+            release(other, session).await.expect("a failover is a pause");
+            fabric.heal_all();
+        };
+        assert_eq!(tokio::join!(read, release_and_heal).0.expect("it is healed").holder_count, 0);
+    });
+}
+
+#[test]
 fn transfers_of_leadership_do_not_renew_a_session_and_a_failover_does() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap(&hosts).await;
@@ -199,9 +248,9 @@ fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
         let writers_left = Cell::new(3);
         let write = async |host: &SimHost| {
             for _ in 0..20 {
-                let item =
+                let (prefix, value) =
                     (Bytes::from("q/").try_into().expect("it is short"), Bytes::new().try_into().expect("it is short"));
-                host.node.keys().put_sequential(item, None, deadline()).await.expect("the cluster serves");
+                host.node.keys().put_sequential(prefix, value, None, deadline()).await.expect("the cluster serves");
             }
             writers_left.set(writers_left.get() - 1);
         };

@@ -33,7 +33,7 @@ pub(in crate::http) async fn handle_put(
     reject_content_range(&head.headers)?;
     body::reject_content_encoding(&head.headers)?;
     let value = body::read_value(body, &app.node, deadline).await?;
-    let stored = app.node.keys().put_sequential((prefix, value), ttl, deadline).await;
+    let stored = app.node.keys().put_sequential(prefix, value, ttl, deadline).await;
     let (key, revision) =
         stored.map_err(|it| request_error_to_problem(&it, ReadOrWrite::Write, &app.node.status().cluster()))?;
     let (key, key64) = text_or_base64(key.as_bytes());

@@ -125,7 +125,7 @@ pub(super) async fn set_sequential(
     args[2..].chunks(2).try_for_each(|option| add_modifier(&mut modifiers, option))?;
     let node = session.login.node.with_modifiers(modifiers);
     let (key, _) =
-        node.keys().put_sequential((prefix, value), None, session.port.deadline()).await.map_err(to_failure)?;
+        node.keys().put_sequential(prefix, value, None, session.port.deadline()).await.map_err(to_failure)?;
     Ok(RedisReply::Bytes(Bytes::copy_from_slice(key.as_bytes())))
 }
 

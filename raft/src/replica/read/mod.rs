@@ -7,4 +7,5 @@ pub mod linearizable;
 pub(crate) mod paged;
 pub mod read_index;
 pub mod scan;
+mod sessions;
 pub mod stale;

@@ -13,6 +13,7 @@
 //!             17 outcome    shard u32 | id | position
 //!             18 leader     shard u32
 //!             19 participant shard u32 | step
+//!             21 sessions   consistency | command that only reads              since 0.4
 //!
 //!   verdict   version u8 = 1 | 0 not here    option leader u64
 //!                            | 1 found       header | guarantee | 0, or found
@@ -28,6 +29,7 @@
 //!                            | 17 outcome    0 not applied | 1 header | result | 2 forgotten
 //!                            | 18 leader     option position
 //!                            | 19 participant reply
+//!                            | 21 sessions   header | guarantee | 1 result, or 0 error
 //!   found     1 value | revision u64 | option expires in ms u64; 2 type u8 | the same
 //!   header    shard u32 | node u32 | option leader u64 | term u64 | replica u64 | applied u64
 //!             | log time u64 | map epoch u64
@@ -65,6 +67,7 @@ pub(super) mod request_tag {
     pub(crate) const LEADER: u8 = 18;
     pub(crate) const PARTICIPANT: u8 = 19;
     pub(crate) const CUT: u8 = 20;
+    pub(crate) const SESSIONS: u8 = 21;
 }
 
 pub(super) mod response_tag {
@@ -82,6 +85,7 @@ pub(super) mod response_tag {
     pub(crate) const LEADER: u8 = 18;
     pub(crate) const PARTICIPANT: u8 = 19;
     pub(crate) const CUT: u8 = 20;
+    pub(crate) const SESSIONS: u8 = 21;
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {

@@ -9,23 +9,21 @@ use steadfast_codec::{Encode, limits};
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::codec::untyped;
-use steadfast_state::entry::modifiers::{IdempotencyError, RequestModifiers};
-use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
+use steadfast_state::entry::modifiers::RequestModifiers;
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{
     BatchExecutionContext, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
 };
-use steadfast_state::entry::session::SessionResult;
 use steadfast_state::failure::FailureKind;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
-use crate::node::api::{
-    ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse, UnknownOutcomeCause,
-};
+use crate::node::api::{ForwardingMode, FoundKey, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::Shard;
 use crate::routing::read::ReadRequest;
+use crate::routing::sessions::{check_not_refused, session_reply};
 use crate::sys::runtime;
 
 pub mod all_keys;
@@ -120,10 +118,7 @@ impl Keys<'_> {
             rights.check_request(request)?;
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
-        // Sessions must be kept alive however long a flush takes.
-        if !matches!(request.commands[..], [KeyCommand::Session(_)]) {
-            self.wait_for_due_flush(deadline).await?;
-        }
+        self.wait_for_due_flush(deadline).await?;
         let may_cross_shards = request.has_scripts()
             && ReleaseVersion::V0_3 <= self.node.cluster_release()
             && self.node.commands().can_cross_shards();
@@ -261,28 +256,14 @@ impl Keys<'_> {
     /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.
     pub async fn put_sequential(
         self,
-        (prefix, value): (Key, Value),
+        prefix: Key,
+        value: Value,
         ttl: Option<TtlMs>,
         deadline: Instant,
     ) -> Result<(Key, Revision), RequestError> {
         let modifiers = RequestModifiers { is_sequential: true, ..RequestModifiers::default() }.boxed();
         let request = WriteRequest { modifiers, ..KeyCommand::Put { key: prefix.clone(), value, ttl }.into() };
         let response = self.write(request, deadline).await?;
-        let [_, KeyCommandResult::Session(result)] = response.body.results() else { unreachable!("it is numbered") };
-        let SessionResult::Number(number) = **result else { unreachable!("it is numbered") };
-        Ok((sequential_key(&prefix, number), response.header.applied))
-    }
-}
-
-/// Turns what sessions or an idempotency key have refused into an error.
-pub(super) fn check_not_refused(result: &WriteResult) -> Result<(), RequestError> {
-    let WriteResult::Aborted { reason, .. } = *result else { return Ok(()) };
-    match reason {
-        AbortReason::Session(error) => Err(RequestError::NotApplied(RequestRefusal::Session(error))),
-        AbortReason::Idempotency(IdempotencyError::ReplyNotKept) => {
-            Err(RequestError::Unknown(UnknownOutcomeCause::ReplyNotKept))
-        }
-        AbortReason::Idempotency(error) => Err(RequestError::NotApplied(RequestRefusal::Idempotency(error))),
-        AbortReason::Increment(_) | AbortReason::WrongType | AbortReason::ReadTooLarge => Ok(()),
+        Ok((sequential_key(&prefix, session_reply(&response)?), response.header.applied))
     }
 }

@@ -13,13 +13,14 @@ use futures_util::FutureExt;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
 use steadfast_state::entry::session::{
-    self, ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionError, SessionId, SessionOperation,
-    SessionResult, lock_wakeup_key, session_wakeup_key,
+    self, ClaimId, ClaimState, ClaimStep, LockInfo, LockName, LockRequest, SessionError, SessionId, lock_wakeup_key,
+    session_wakeup_key,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Sessions;
+use super::request::SessionRequest;
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
@@ -99,9 +100,9 @@ impl Sessions<'_> {
             return Ok(ClaimState::Waiting { token });
         }
         if matches!(state, ClaimState::Waiting { .. }) && !keeps_place && timer.deadline <= Instant::now() {
-            let leave = leave_operation(claim, ClaimStep::StopWaiting, self.node.has_release_0_4());
+            let leave = leave_request(claim, ClaimStep::StopWaiting, self.node.has_release_0_4());
             // If this fails, the session may still be granted the lock, and the client must not be told otherwise.
-            let left = self.run_for_claim(leave, wait.timeout).await;
+            let left = self.send(leave, Instant::now() + wait.timeout).await;
             state = left.map_or(state, |now| if now.token() == Some(token) { now } else { ClaimState::NotQueued });
         }
         keep.confirm();
@@ -119,20 +120,17 @@ impl Sessions<'_> {
         let is_named = token.is_some() || self.node.modifiers.is_some();
         let is_harmless_if_late = is_named && self.node.has_release_0_4();
         let release = async {
-            let operation = match token {
-                Some(token) if self.node.has_release_0_4() => {
-                    SessionOperation::Claim { claim: ClaimId { lock, session, token }, step: ClaimStep::Release }
+            if let Some(token) = token {
+                if self.node.has_release_0_4() {
+                    let claim = ClaimId { lock, session, token };
+                    return self.send(SessionRequest::step(claim, ClaimStep::Release), deadline).await.map(drop);
                 }
-                Some(token) => {
-                    let inspect = SessionOperation::InspectClaim { lock: lock.clone(), session };
-                    if self.run_for_claim(inspect, deadline - Instant::now()).await?.token() != Some(token) {
-                        return Err(not_queued());
-                    }
-                    SessionOperation::Release { lock, session }
+                let state = self.send(SessionRequest::inspect_claim(lock.clone(), session), deadline).await?;
+                if state.token() != Some(token) {
+                    return Err(not_queued());
                 }
-                None => SessionOperation::Release { lock, session },
-            };
-            self.run_session_operation(operation, deadline).await.map(drop)
+            }
+            self.send(SessionRequest::release(lock, session), deadline).await
         };
         let client_left = async {
             if is_harmless_if_late || stop.await != WaitEnd::ClientLeft {
@@ -204,13 +202,13 @@ impl Sessions<'_> {
             // A claim that was joined under the rules of 0.3 has not counted this request.
             let (lock, session, is_counted) = (request.lock.clone(), request.session, node.has_release_0_4());
             let state =
-                node.sessions().run_for_claim(SessionOperation::Acquire { request, may_wait }, wait.timeout).await;
+                node.sessions().send(SessionRequest::acquire(request, may_wait), Instant::now() + wait.timeout).await;
             let token = state.as_ref().ok().and_then(|state| state.token());
             drop(reply.send(state));
             if let Some(token) = token
                 && kept.await.is_err()
             {
-                let abandon = leave_operation(ClaimId { lock, session, token }, ClaimStep::Abandon, is_counted);
+                let abandon = leave_request(ClaimId { lock, session, token }, ClaimStep::Abandon, is_counted);
                 // The caller may have lost its rights meanwhile.
                 Node::new(Arc::clone(&node.inner)).sessions().run_through_outages(abandon).await;
             }
@@ -219,29 +217,19 @@ impl Sessions<'_> {
     }
 
     /// An unknown outcome ends it too, since to abandon a claim twice could take it from another request.
-    async fn run_through_outages(self, operation: SessionOperation) {
-        while let Err(error) = self.run_for_claim(operation.clone(), limits::TIMEOUT_MAX).await {
+    async fn run_through_outages(self, request: SessionRequest<ClaimState>) {
+        while let Err(error) = self.send(request.clone(), Instant::now() + limits::TIMEOUT_MAX).await {
             if !is_transient(&error) || self.inner.ctx.tasks.is_stopping() {
-                return tracing::debug!(?operation, %error, "a claim was not abandoned");
+                return tracing::debug!(?request, %error, "a claim was not abandoned");
             }
             sleep(POLL_INTERVAL).await;
         }
     }
-
-    async fn run_for_claim(self, operation: SessionOperation, timeout: Duration) -> Result<ClaimState, RequestError> {
-        let result = self.run_session_operation(operation, Instant::now() + timeout).await?;
-        let SessionResult::Claim(state) = result else { unreachable!("it answers with a claim") };
-        Ok(state)
-    }
 }
 
 /// Release 0.3 can only leave whichever place the session has, and never gives up a grant.
-fn leave_operation(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionOperation {
-    if has_steps {
-        SessionOperation::Claim { claim, step }
-    } else {
-        SessionOperation::StopWaiting { lock: claim.lock, session: claim.session }
-    }
+fn leave_request(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionRequest<ClaimState> {
+    if has_steps { SessionRequest::step(claim, step) } else { SessionRequest::stop_waiting(claim.lock, claim.session) }
 }
 
 fn not_queued() -> RequestError {
@@ -322,8 +310,8 @@ impl<S: Future<Output = WaitEnd>> KeyWaiter for GrantWaiter<'_, '_, S> {
         if self.timer.end.is_some() {
             return Ok(Some(ClaimState::Waiting { token }));
         }
-        let inspect = SessionOperation::InspectClaim { lock: lock.clone(), session };
-        match node.sessions().run_for_claim(inspect, self.timer.wait.timeout).await {
+        let inspect = SessionRequest::inspect_claim(lock.clone(), session);
+        match node.sessions().send(inspect, Instant::now() + self.timer.wait.timeout).await {
             Ok(state) if state.token() != Some(token) => Err(not_queued()),
             Ok(granted @ ClaimState::Granted { .. }) => Ok(Some(granted)),
             Err(error) if !is_transient(&error) => Err(error),

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, Key, LeaderTerm, NodeId, Slot};
-use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::session::{SessionId, SessionOperation};
 use steadfast_state::sessions::SessionTable;
 use tokio::time::{Instant, sleep};
@@ -76,8 +75,8 @@ impl Sessions<'_> {
             } else {
                 SessionOperation::Expire(term)
             };
-            let (request, deadline) = (WriteRequest::session(check.into()), next_deadline());
-            let checked = self.inner.router.route_and_serve_with_retries(&request, ForwardingMode::Local, deadline);
+            let checked =
+                self.inner.router.log_session_command::<()>(check.into(), None, ForwardingMode::Local, next_deadline());
             if let Err(error) = checked.await {
                 tracing::debug!(%error, "sessions were not checked for expiry");
             }
@@ -127,7 +126,7 @@ impl Sessions<'_> {
 
     /// After a failure, the next round finds the same work.
     async fn try_with_keys(self, operation: SessionOperation) {
-        if let Err(error) = self.run_with_keys(operation.clone(), next_deadline()).await {
+        if let Err(error) = self.commit_with_keys(operation.clone(), next_deadline()).await {
             tracing::debug!(?operation, %error, "a session was left as it is");
         }
     }

@@ -59,7 +59,7 @@ impl UserRights {
     }
 
     /// Names of locks are checked as keys are. Whose session it is, the state machine checks.
-    fn check_session_operation(&self, operation: &SessionOperation) -> Result<(), AccessDenied> {
+    pub fn check_session_operation(&self, operation: &SessionOperation) -> Result<(), AccessDenied> {
         let (permission, lock) = match operation {
             // Those who can write nothing could only fill the table.
             SessionOperation::Open { .. } if !self.may_write_some_key() => {

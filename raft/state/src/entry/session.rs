@@ -57,6 +57,10 @@ pub struct SessionCommand {
     pub operation: SessionOperation,
 }
 
+/// A command that only reads sessions or locks, and so needs no entry in the log. Since 0.4.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionQuery(SessionCommand);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionOperation {
     Open {
@@ -237,6 +241,17 @@ impl From<SessionOperation> for SessionCommand {
     }
 }
 
+impl SessionQuery {
+    /// Returns the command as the error, if it may change something.
+    pub fn new(command: SessionCommand) -> Result<Self, SessionCommand> {
+        if command.operation.is_read_only() { Ok(Self(command)) } else { Err(command) }
+    }
+
+    pub fn command(&self) -> &SessionCommand {
+        &self.0
+    }
+}
+
 impl SessionOperation {
     /// Whether a late repeat of it could touch another claim than the one that it was meant for.
     pub fn takes_idempotency_key(&self) -> bool {
@@ -328,6 +343,18 @@ impl Decode for SessionCommand {
         let names_release = input.remaining_bytes().first() == Some(&NAMES_RELEASE);
         let release = names_release.then(|| input.skip(1).and_then(|()| input.read())).transpose()?;
         Ok(Self { release, restricted_to: input.read()?, operation: input.read()? })
+    }
+}
+
+impl Encode for SessionQuery {
+    fn put(&self, out: &mut impl ByteSink) {
+        self.0.put(out);
+    }
+}
+
+impl Decode for SessionQuery {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        Self::new(input.read()?).or(Err(DecodeError::OutOfBounds { what: "query about sessions" }))
     }
 }
 

@@ -40,6 +40,7 @@ use crate::entry::meta::MetaCommand;
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{KeyCommand, Upload, UploadStep, WriteRequest};
+use crate::entry::session::{self, SessionError, SessionQuery, SessionResult};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::idempotency::{IdempotencyTable, rejoin_after_replay};
 use crate::keyspace::access_stats::key_hash;
@@ -159,6 +160,17 @@ impl ShardStateMachine {
     ) -> Result<ReadResultsOrExpiry, SlotUnavailable> {
         calls.iter().try_for_each(|call| self.check_call_available(call))?;
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
+    }
+
+    /// Reads sessions or locks at the leader's time `now`. They are unavailable while a commit across shards, which may
+    /// be ending a session, has locked their slot.
+    pub fn read_sessions(
+        &self,
+        query: &SessionQuery,
+        now: LogTime,
+    ) -> Result<Result<SessionResult, SessionError>, SlotUnavailable> {
+        self.get(session::routing_key())?;
+        Ok(self.sessions().answer(query, now))
     }
 
     /// Runs a read whose reply is taken a page at a time. The inner error is that of [`ReadResultsOrExpiry`].

@@ -18,7 +18,8 @@ use self::records::{Session, SessionRecords};
 use crate::entry::access::{UserDirectory, name_of_identity};
 use crate::entry::session::{
     ClaimId, ClaimState, ClaimStep, EphemeralKey, Fence, LockClaim, LockInfo, LockName, LockRequest, SessionCommand,
-    SessionError, SessionId, SessionInfo, SessionOperation, SessionResult, lock_wakeup_key, session_wakeup_key,
+    SessionError, SessionId, SessionInfo, SessionOperation, SessionQuery, SessionResult, lock_wakeup_key,
+    session_wakeup_key,
 };
 
 pub(crate) mod records;
@@ -102,6 +103,12 @@ impl SessionTable {
             Some(LockClaim { token, is_granted: false, .. }) => ClaimState::Waiting { token },
             Some(LockClaim { token, .. }) => ClaimState::Granted { token },
         })
+    }
+
+    /// Answers as the log would at `now`. Time alone ends no session: only a logged check does.
+    pub(crate) fn answer(&self, query: &SessionQuery, now: LogTime) -> Result<SessionResult, SessionError> {
+        // A clone shares the records.
+        self.clone().run(query.command(), now, ReleaseVersion::LATEST, &mut Vec::new())
     }
 
     /// Runs a command, and adds to `wakeups` the keys of those who may wait for it. If it fails, nothing has changed.
