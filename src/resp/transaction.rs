@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::service::Node;
@@ -24,6 +25,8 @@ use crate::listener::MemoryReservation;
 const WATCHED_MEMORY_BYTES: usize = 128;
 /// Bytes reserved for it in a log entry, besides its name.
 const WATCHED_ENTRY_BYTES: usize = 22;
+/// So many reads of one `WATCH` share a quorum check. No more do, since a leader sends each with its value.
+const CONCURRENT_WATCH_READS_MAX: usize = 128;
 
 const EARLIER_ERRORS: Failure =
     Failure::from_static(FailureKind::Discarded, "Transaction discarded because of previous errors.");
@@ -195,30 +198,43 @@ impl MultiState {
         Ok(())
     }
 
+    /// Watches all of these keys, or none of them.
     async fn add_watched(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
-        for key in keys {
-            port.node.commands().check_key_size(key)?;
-            let key = Key::new(db, Bytes::copy_from_slice(key))?;
-            // The first sight of a key counts.
-            if self.watched.iter().any(|watched| watched.key == key) {
+        let (keys, deadline) = (self.admit_watched(&port.node, db, keys)?, port.deadline());
+        let read = |key: Key| async move {
+            let slot = Slot::for_key(&key);
+            let condition = port.node.keys().read_unchanged_condition(key, deadline).await;
+            condition.map_err(|error| port.request_error_to_redis_error(&error, Some(slot), false))
+        };
+        let conditions: Vec<_> =
+            stream::iter(keys).map(read).buffered(CONCURRENT_WATCH_READS_MAX).try_collect().await?;
+        self.watched_bytes += conditions.iter().map(|it| it.key.as_bytes().len()).sum::<usize>();
+        self.watched.extend(conditions);
+        Ok(())
+    }
+
+    /// Returns the keys that are not watched yet, with memory reserved for them. The first sight of a key counts.
+    fn admit_watched(&mut self, node: &Node, db: Database, names: &[Bytes]) -> Result<Vec<Key>, Failure> {
+        let (mut keys, mut seen, mut name_bytes) = (Vec::new(), BTreeSet::new(), 0);
+        for name in names {
+            node.commands().check_key_size(name)?;
+            let key = Key::new(db, Bytes::copy_from_slice(name))?;
+            if !seen.insert(name) || self.watched.iter().any(|watched| watched.key == key) {
                 continue;
             }
-            let has_room = key.as_bytes().len() + WATCHED_ENTRY_BYTES <= self.calls_bytes_max(&port.node);
-            if self.watched.len() == limits::TRANSACTION_ITEMS_MAX || !has_room {
+            keys.push(key);
+            name_bytes += name.len();
+            let has_room = name_bytes + WATCHED_ENTRY_BYTES * keys.len() <= self.calls_bytes_max(node);
+            if limits::TRANSACTION_ITEMS_MAX < self.watched.len() + keys.len() || !has_room {
                 return Err("too many keys are watched".into());
             }
-            let (key_bytes, slot) = (key.as_bytes().len(), Slot::for_key(&key));
-            if !self.parked.try_resize(self.memory_bytes() + key_bytes + WATCHED_MEMORY_BYTES) {
+            if !self.parked.try_resize(self.memory_bytes() + name_bytes + WATCHED_MEMORY_BYTES * keys.len()) {
                 return Err(Failure::custom(
                     "OOM the node has no memory left for watched keys; watch fewer, or try again later",
                 ));
             }
-            let deadline = port.deadline();
-            let watched = port.node.keys().read_unchanged_condition(key, deadline).await;
-            self.watched.push(watched.map_err(|error| port.request_error_to_redis_error(&error, Some(slot), false))?);
-            self.watched_bytes += key_bytes;
         }
-        Ok(())
+        Ok(keys)
     }
 
     pub(super) fn record_failed_watch(&mut self, keys: &[Bytes]) {

@@ -1,5 +1,6 @@
 //! `EXEC` runs only if all that was to be watched is unchanged.
 
+use super::nodes::with_nodes;
 use super::*;
 
 #[test]
@@ -25,6 +26,27 @@ fn each_key_is_watched_from_its_own_watch_command_on() {
         let watch = "WATCH a\r\nSET b 1\r\nDEL b\r\nWATCH b";
         let replies = client.run_inline(&format!("{watch}\r\nMULTI\r\nINCR a\r\nEXEC")).await;
         assert!(replies.ends_with("*1 :1"), "{replies}");
+    });
+}
+
+#[test]
+fn watch_reads_its_keys_together() {
+    with_nodes(3, 1, async |nodes| {
+        let count_rounds = || -> u64 {
+            let metrics: String = nodes.ports.iter().map(|port| port.node.status().render_metrics()).collect();
+            let lines = metrics.lines().filter(|line| line.starts_with("steadfast_shard_read_rounds_total{"));
+            lines.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
+        };
+        let watch = encode_command(&Vec::from_iter(
+            ["WATCH".to_owned()].into_iter().chain((0..1_000).map(|n| format!("k{n}"))),
+        ));
+        for port in &nodes.ports {
+            let (mut client, before) = (RespTestClient::connect(port), count_rounds());
+            assert!(client.run_encoded(&watch).await.starts_with("+OK"));
+            let rounds = count_rounds() - before;
+            assert!((1..40).contains(&rounds), "{rounds} quorum checks");
+            assert!(client.run_inline("SET k999 1\r\nMULTI\r\nINCR a\r\nEXEC").await.ends_with("*-1"));
+        }
     });
 }
 
