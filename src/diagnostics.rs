@@ -40,7 +40,7 @@ impl DiagnosticsSource {
             log_directory: config.data.join("log"),
             settings: config.effective_settings(),
             is_unauthenticated: config.is_unauthenticated(),
-            memory_limit_bytes: config.memory_limit_bytes,
+            memory_limit_bytes: config.memory_limit,
             files_wanted,
         }
     }

@@ -53,14 +53,14 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     let dev_console_port = flags.dev_link;
     let container_bytes = memory::cgroup_limit_bytes();
     let config = ValidatedConfig::load(flags, std::env::vars_os(), container_bytes)?;
-    if let Some(limit_bytes) = config.memory_limit_bytes {
-        let data_bytes_max = config.settings.memory_bytes_max;
+    if let Some(limit_bytes) = config.memory_limit {
+        let data_bytes_max = config.memory_max;
         tracing::info!(limit_bytes, data_bytes_max, "memory limit in effect");
-        if let Some(warning) = memory::explain_overcommit(limit_bytes, &config.settings) {
+        if let Some(warning) = memory::explain_overcommit(limit_bytes, &config.tuning()) {
             tracing::warn!("{warning}");
         }
     }
-    let tls = config.tls.clone().map(TlsContext::load).transpose()?;
+    let tls = config.tls().map(TlsContext::load).transpose()?;
     let files = raise_file_limit();
     directory::prepare_data_dir(&config.data)?;
     let runtime =
@@ -68,11 +68,11 @@ pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     let seed = getrandom::u64().context("cannot get random bytes from the OS")?;
     let (threads, others) = RuntimeHandlePool::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
         .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
-    if let Some(limit_bytes) = config.memory_limit_bytes {
+    if let Some(limit_bytes) = config.memory_limit {
         runtime.spawn(memory::release_freed_pages_near_limit(limit_bytes));
     }
-    if let Some(path) = config.token_file.clone() {
-        runtime.spawn(reload_token(path, config.token.clone()));
+    if let Some(file) = config.token_file.clone() {
+        runtime.spawn(reload_token(file.path, file.token));
     }
     let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads, dev_console_port)));
     drop(others);
@@ -134,7 +134,7 @@ async fn serve_node(
     let mut stop = StopSignals::new()?;
     ignore_sighup()?;
     let gate = Arc::new(Authenticator::new(open_audit_log(&config)?));
-    let (http, memory) = (config.http, ClientMemoryPools::new(config.memory_limit_bytes));
+    let (http, memory) = (config.http, ClientMemoryPools::new(config.memory_limit));
     let http_socket = TcpListener::bind(http)
         .await
         .with_context(|| format!("cannot listen for clients at {http}; choose another address with --http"))?;
@@ -158,7 +158,7 @@ async fn serve_node(
     let (mut listeners, mut ports) = (Vec::new(), resp::RedisPorts::default());
     let cluster = redis_cluster_port.map(|port| resp::HttpToRedisClusterPortOffset::new(http.port(), port));
     let settings =
-        resp::RedisPortSettings { cluster: None, files: redis_files, memory: &memory, timeout: config.redis_timeout };
+        resp::RedisPortSettings { cluster: None, files: redis_files, memory: &memory, timeout: config.redis_timeout() };
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, number)) = bound else { continue };
         let port = resp::RedisPortState::new(
@@ -199,7 +199,7 @@ async fn start_node(
     tls: Option<TlsContext>,
     threads: RuntimeHandlePool,
 ) -> anyhow::Result<Node> {
-    let (place, limit_bytes) = (config.data.clone(), config.memory_limit_bytes);
+    let (place, limit_bytes) = (config.data.clone(), config.memory_limit);
     let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads, limit_bytes)).await??;
     let node = Node::start(node_config(config.clone()), seams).await;
     node.with_context(|| format!("the node on {} did not start", config.data.display()))
@@ -211,11 +211,11 @@ fn configure_redis_port(
     is_plain: bool,
 ) -> Arc<resp::RedisPortState> {
     port.splits_multi_key = config.redis_split_multi_key;
-    if config.pipeline_order == PipelineOrder::Shard {
+    if config.order_per_shard {
         port.order = PipelineOrder::Shard;
     }
     port.consistency = if config.redis_lease_reads { ReadConsistency::Lease } else { ReadConsistency::Linearizable };
-    if let Some(address) = config.redis_advertise.as_ref().filter(|_| is_plain) {
+    if let Some(address) = config.advertise_redis.as_ref().filter(|_| is_plain) {
         port.start_sentinel(&config.sentinel_name, &address.0);
     }
     let port = Arc::new(port);
@@ -285,7 +285,7 @@ async fn wait_for_any_failure(listeners: &mut [ClientListener]) -> String {
 }
 
 fn bootstrap_hint(config: &ValidatedConfig) -> String {
-    let ValidatedConfig { peer_advertise: peer, http_advertise: http, .. } = config;
+    let ValidatedConfig { advertise_peer: peer, advertise_http: http, .. } = config;
     let scheme = config.scheme();
     format!(
         "this node belongs to no cluster yet; once all nodes are running, bootstrap one: steadfast \
@@ -315,16 +315,16 @@ fn notify_systemd(state: &NotifyState<'_>) {
 }
 
 fn node_config(config: ValidatedConfig) -> NodeConfig {
-    let scheme = config.scheme();
+    let (scheme, settings) = (config.scheme(), config.tuning());
     NodeConfig {
         data: config.data,
         peer_listen: PeerAddress(config.peer.to_string()),
-        peer_advertise: config.peer_advertise,
+        peer_advertise: config.advertise_peer,
         seeds: config.seeds,
         zone: config.zone,
-        token: config.token,
-        http_advertise: format!("{scheme}://{}", config.http_advertise),
-        settings: config.settings,
+        token: config.token_file.map(|file| file.token).unwrap_or_default(),
+        http_advertise: format!("{scheme}://{}", config.advertise_http),
+        settings,
     }
 }
 

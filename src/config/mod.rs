@@ -1,4 +1,4 @@
-//! A node's settings: one struct, read and validated once.
+//! A node's settings: declared in one [table](settings), read and validated once.
 //!
 //! ```text
 //!   flags  >  environment (STEADFAST_...)  >  file (--config)  >  defaults
@@ -12,17 +12,21 @@
 use std::ffi::OsString;
 
 pub(crate) use self::check::read_token_file;
-pub(crate) use self::check::{PipelineOrder, RedisTimeout, TlsSettings, ValidatedConfig};
+pub(crate) use self::derived::{PipelineOrder, RedisTimeout, TlsSettings};
 pub(crate) use self::error::ConfigError;
 pub(crate) use self::keys::unknown_variable_warnings;
-pub(crate) use self::layer::{ConfigLayer, HELP, ServerFlags};
+pub(crate) use self::layer::{HELP, ServerFlags};
+pub(crate) use self::settings::ValidatedConfig;
+use self::settings::{ConfigLayer, Sources};
 pub(crate) use self::units::ByteSizeSetting;
 
 mod check;
+mod derived;
 mod effective;
 mod error;
 mod keys;
 mod layer;
+mod settings;
 mod units;
 
 impl ValidatedConfig {
@@ -39,20 +43,7 @@ impl ValidatedConfig {
             Some(path) => ConfigLayer::from_file(&path)?,
             None => ConfigLayer::default(),
         };
-        flags.layer.merge_over(from_environment).merge_over(from_file).into_config(container_bytes)
-    }
-
-    /// Returns the names under which web pages may use this node: those that it advertises, and `allowed_hosts`.
-    pub(crate) fn host_names(&self) -> Vec<String> {
-        let advertised = [&self.http_advertise, &self.peer_advertise].into_iter().chain(&self.redis_advertise);
-        let advertised = advertised.filter_map(|address| address.0.rsplit_once(':'));
-        let advertised = advertised.map(|(host, _)| host.trim_end_matches('.').to_ascii_lowercase());
-        advertised.chain(self.allowed_hosts.iter().cloned()).collect()
-    }
-
-    /// Returns the URL scheme advertised to clients. While TLS is optional, some may not trust the CA yet.
-    pub(crate) fn scheme(&self) -> &'static str {
-        if self.tls.as_ref().is_some_and(|tls| !tls.optional) { "https" } else { "http" }
+        Sources { layer: flags.layer.merge_over(from_environment).merge_over(from_file), container_bytes }.validate()
     }
 }
 
@@ -65,6 +56,7 @@ mod tests {
     use steadfast_raft::node::NodeTuning;
     use steadfast_raft::sys::net::PeerAddress;
 
+    use super::settings::{SETTINGS, SettingSpec};
     use super::*;
 
     #[derive(Debug, clap::Parser)]
@@ -113,16 +105,16 @@ mod tests {
         let config = config_from_flags(&[]).expect("defaults");
         assert_eq!(config.http.to_string(), "127.0.0.1:7301");
         assert_eq!(config.peer.to_string(), "127.0.0.1:7401");
-        assert_eq!(config.http_advertise, PeerAddress("127.0.0.1:7301".to_owned()));
-        assert_eq!(config.peer_advertise, PeerAddress("127.0.0.1:7401".to_owned()));
-        assert_eq!(config.settings, NodeTuning::default());
+        assert_eq!(config.advertise_http, PeerAddress("127.0.0.1:7301".to_owned()));
+        assert_eq!(config.advertise_peer, PeerAddress("127.0.0.1:7401".to_owned()));
+        assert_eq!((config.tuning(), config.redis_timeout()), (NodeTuning::default(), RedisTimeout::default()));
     }
 
     #[test]
     fn diagnostics_have_every_setting() {
         let effective = config_from_flags(&[]).expect("defaults").effective_settings();
         // Only its effect is kept.
-        let mut names: Vec<_> = keys::SETTINGS.iter().map(|it| it.name).filter(|name| *name != "insecure").collect();
+        let mut names: Vec<_> = SETTINGS.iter().map(|it| it.name).filter(|name| *name != "insecure").collect();
         names.sort_unstable();
         assert_eq!(effective.keys().collect::<Vec<_>>(), names);
     }
@@ -132,7 +124,7 @@ mod tests {
         let file = "data = \"file\"\nmemory_max = \"1MiB\"\nsegments_max = 5";
         let heard = |environment: &[(&str, &str)], flags: &[&str]| {
             let config = load_config(file, environment, flags).expect("good settings");
-            (config.data, config.settings.memory_bytes_max, config.settings.segments_max)
+            (config.data, config.memory_max, config.segments_max)
         };
         assert_eq!(heard(&[], &[]), ("file".into(), Some(1 << 20), 5));
         let environment = [("STEADFAST_DATA", "env"), ("STEADFAST_MEMORY_MAX", "2MiB")];
@@ -143,45 +135,18 @@ mod tests {
     #[test]
     fn every_setting_can_come_from_file_and_environment() {
         let (token, _line) = token_file("0123456789abcdef");
-        let settings = [
-            ("data", "d"),
-            ("http", "127.0.0.1:1"),
-            ("peer", "127.0.0.1:2"),
-            ("advertise_http", "a:1"),
-            ("advertise_peer", "a:2"),
-            ("seeds", "a:3, b:4"),
-            ("zone", "eu-west-1a"),
-            ("insecure", "true"),
-            ("token_file", token.path().to_str().expect("text")),
-            ("audit_log", "audit.jsonl"),
-            ("tls_cert", "c.pem"),
-            ("tls_key", "k.pem"),
-            ("tls_ca", "ca.pem"),
-            ("tls_client_certs", "true"),
-            ("tls_optional", "true"),
-            ("hold_upgrade", "true"),
-            ("memory_limit", "4GiB"),
-            ("memory_max", "1GiB"),
-            ("threads", "3"),
-            ("heartbeat_ms", "50"),
-            ("election_ms_min", "200"),
-            ("election_ms_max", "300"),
-            ("key_bytes_max", "2KiB"),
-            ("idempotency_ttl_ms", "5000"),
-            ("scrub_interval_ms", "7000"),
-            ("segment_bytes", "32MiB"),
-            ("segments_max", "9"),
-            ("log_memory_bytes_max", "64MiB"),
-            ("value_bytes_max", "2MiB"),
-            ("request_bytes_max", "9MiB"),
-            ("command_args_max", "20000"),
-            ("transaction_commands_max", "2000"),
-        ];
-        let file: String = settings.map(|(key, value)| format!("{key} = \"{value}\"\n")).concat();
+        let example = |it: &SettingSpec| {
+            (it.name, if it.name == "token_file" { token.path().to_str().expect("text") } else { it.example })
+        };
+        let settings: Vec<_> = SETTINGS.iter().map(example).collect();
+        let file: String = settings.iter().map(|(key, value)| format!("{key} = \"{value}\"\n")).collect();
         let from_file = load_config(&file, &[], &[]).expect("good settings");
-        let variables = settings.map(|(key, value)| (format!("STEADFAST_{}", key.to_uppercase()), value));
-        let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
+        let names: Vec<_> = settings.iter().map(|(key, _)| format!("STEADFAST_{}", key.to_uppercase())).collect();
+        let variables: Vec<_> = names.iter().zip(&settings).map(|(name, (_, value))| (&**name, *value)).collect();
         assert_eq!(load_config("", &variables, &[]).expect("good settings"), from_file);
+        for (set, default) in from_file.values().into_iter().zip(config_from_flags(&[]).expect("defaults").values()) {
+            assert_ne!(set, default, "the example has no effect");
+        }
         let expected = NodeTuning {
             heartbeat: Duration::from_millis(50),
             election_min: Duration::from_millis(200),
@@ -202,7 +167,7 @@ mod tests {
                 transaction_commands_max: 2_000,
             },
         };
-        assert_eq!((from_file.settings, from_file.zone.as_deref()), (expected, Some("eu-west-1a")));
+        assert_eq!((from_file.tuning(), from_file.zone.as_deref()), (expected, Some("eu-west-1a")));
         assert_eq!(from_file.seeds, ["a:3", "b:4"].map(|seed| PeerAddress(seed.to_owned())));
     }
 
@@ -280,7 +245,7 @@ mod tests {
     fn container_limit_is_split_between_data_log_and_overhead() {
         let bounds = |limit: u64, file: &str| {
             let config = load_in_container(Some(limit << 20), &format!("data = \"d\"\n{file}"), &[], &[]);
-            let settings = config.expect("good settings").settings;
+            let settings = config.expect("good settings").tuning();
             let mib = |bytes: u64| bytes >> 20;
             (settings.memory_bytes_max.map(mib), mib(settings.log_memory_bytes_max))
         };
@@ -298,7 +263,7 @@ mod tests {
     fn request_sizes_default_to_what_memory_and_the_other_size_allow() {
         let load = |file: &str| load_config(&format!("data = \"d\"\n{file}"), &[], &[]);
         let mib = |file: &str| {
-            let limits = load(file).expect("good settings").settings.request_limits;
+            let limits = load(file).expect("good settings").tuning().request_limits;
             (limits.value_bytes_max >> 20, limits.request_bytes_max >> 20)
         };
         assert_eq!(mib("memory_limit = \"1GiB\""), (32, 64));
@@ -360,10 +325,10 @@ mod tests {
             assert!(config_from_flags(&["--http", address]).is_ok(), "{address}");
         }
         let open = ["--http", "192.168.1.5:7301", "--insecure"];
-        assert_eq!(config_from_flags(&open).expect("meant").http_advertise.0, "192.168.1.5:7301");
+        assert_eq!(config_from_flags(&open).expect("meant").advertise_http.0, "192.168.1.5:7301");
         let (_kept, file) = token_file("0123456789abcdef\n");
         let locked = load_config(&format!("data = \"d\"\n{file}"), &[], &open[..2]).expect("locked");
-        assert!(locked.token.matches(b"0123456789abcdef"));
+        assert!(locked.token_file.as_ref().expect("it is set").token.matches(b"0123456789abcdef"));
         let configs = [config_from_flags(&open), config_from_flags(&["--insecure"]), Ok(locked)];
         assert_eq!(configs.map(|it| it.expect("good settings").is_unauthenticated()), [true, false, false]);
     }
@@ -430,7 +395,7 @@ mod tests {
     fn redis_port_is_advertised_where_clients_reach_it() {
         let advertised = |flags: &str| {
             let flags = format!("--insecure --http 0.0.0.0:7301 --advertise-http db1:80 {flags}");
-            config_from_flags(&flags.split_whitespace().collect::<Vec<_>>()).map(|it| it.redis_advertise.map(|it| it.0))
+            config_from_flags(&flags.split_whitespace().collect::<Vec<_>>()).map(|it| it.advertise_redis.map(|it| it.0))
         };
         assert_eq!(advertised(""), Ok(None));
         for (flags, address) in [

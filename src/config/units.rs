@@ -1,4 +1,4 @@
-//! Numeric settings: numbers or strings in the file, and strings elsewhere.
+//! The values of settings: native or strings in the file, and strings elsewhere.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -13,6 +13,43 @@ pub(crate) struct ByteSizeSetting(pub(crate) u64);
 /// A whole number, such as of milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IntegerSetting(pub(crate) u64);
+
+/// A boolean, in any usual spelling.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Switch(pub(crate) bool);
+
+impl FromStr for Switch {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "true" | "yes" | "on" | "1" => Ok(Self(true)),
+            "false" | "no" | "off" | "0" => Ok(Self(false)),
+            _ => Err(format!("{text} is neither true nor false")),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Switch {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        value.as_str().map_or_else(|| value.to_string(), str::to_lowercase).parse().map_err(Error::custom)
+    }
+}
+
+/// Parses a list: an array in the file, comma-separated in a variable.
+pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    #[derive(serde::Deserialize)]
+    #[serde(untagged, expecting = "it must be a list of strings, or one comma-separated string")]
+    enum ListOrText {
+        List(Vec<String>),
+        Text(String),
+    }
+    Ok(Some(match ListOrText::deserialize(from)? {
+        ListOrText::List(list) => list,
+        ListOrText::Text(text) => text.split(',').map(str::to_owned).collect(),
+    }))
+}
 
 impl FromStr for ByteSizeSetting {
     type Err = String;
@@ -65,6 +102,18 @@ impl From<u64> for ByteSizeSetting {
 impl From<u64> for IntegerSetting {
     fn from(number: u64) -> Self {
         Self(number)
+    }
+}
+
+impl From<ByteSizeSetting> for u64 {
+    fn from(ByteSizeSetting(bytes): ByteSizeSetting) -> Self {
+        bytes
+    }
+}
+
+impl From<IntegerSetting> for u64 {
+    fn from(IntegerSetting(number): IntegerSetting) -> Self {
+        number
     }
 }
 
