@@ -90,6 +90,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Clients and peers will reject {{ $labels.instance }} within two weeks. Renew its certificate."
+      - alert: TokenExpires
+        expr: min by (job) (steadfast_token_left_seconds) < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A user's token expires within a week. Run steadfast doctor."
       - alert: BackupTooOld
         expr: time() - max by (job) (steadfast_last_backup_timestamp_seconds) > 3 * 3600
         labels: { severity: warning }

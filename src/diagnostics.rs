@@ -50,32 +50,37 @@ impl DiagnosticsSource {
         let from_disk = tokio::task::spawn_blocking(move || (find_mount(&directory), free_inodes(&directory)));
         // It is cancelled only if the runtime shuts down.
         let (mount, free_inodes) = from_disk.await.unwrap_or_default();
-        let (measured, process) = (node.status().measurements(), Process::myself().ok());
-        let swapped_kib = process.as_ref().and_then(|it| it.status().ok()?.vmswap);
+        let (mut facts, process) = (self.measured_by(node), Process::myself().ok());
+        (facts.machine, facts.mount, facts.disk.free_inodes) = (describe_machine(), mount, free_inodes);
+        facts.memory.resident_bytes = memory::resident_bytes();
+        facts.memory.swapped_bytes = process.as_ref().and_then(|it| it.status().ok()?.vmswap).unwrap_or_default() << 10;
+        facts.files.open = process.and_then(|it| it.fd_count().ok()).map(|count| count as u64);
+        facts
+    }
+
+    /// Returns the facts that the node has at hand, without those that take reading files.
+    pub(crate) fn measured_by(&self, node: &Node) -> Diagnostics {
+        let measured = node.status().measurements();
         Diagnostics {
             now_ms: SystemClock.wall_ms(),
             unoptimised: cfg!(debug_assertions),
             holds_upgrade: measured.holds_upgrade,
             unauthenticated: self.is_unauthenticated,
             last_backup_ms: measured.last_backup_at.map(|at| at.0),
-            machine: describe_machine(),
+            machine: MachineFacts::default(),
             syncs: summarize_syncs(&measured.syncs),
-            mount,
+            mount: None,
             disk: DiskFacts {
                 free_bytes: measured.disk_free_bytes,
                 total_bytes: measured.disk_total_bytes,
-                free_inodes,
+                free_inodes: None,
                 full: measured.is_disk_full,
                 damage_found: measured.damage_found,
             },
-            files: FileFacts {
-                open: process.and_then(|it| it.fd_count().ok()).map(|count| count as u64),
-                limit: getrlimit(Resource::Nofile).current,
-                wanted: self.files_wanted,
-            },
+            files: FileFacts { open: None, limit: getrlimit(Resource::Nofile).current, wanted: self.files_wanted },
             memory: MemoryFacts {
-                resident_bytes: memory::resident_bytes(),
-                swapped_bytes: swapped_kib.unwrap_or_default() << 10,
+                resident_bytes: 0,
+                swapped_bytes: 0,
                 limit_bytes: self.memory_limit_bytes,
                 data_bytes: measured.data_bytes,
                 data_bytes_max: node.memory_bytes_max(),

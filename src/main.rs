@@ -216,6 +216,8 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
+    mod health;
+
     use clap::ValueEnum;
 
     use super::*;

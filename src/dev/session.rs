@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use steadfast_cli::command::cluster::survey::survey_until_settled;
 use steadfast_cli::launch::ServerProcess;
+use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::style::{OutputFormat, TerminalStyle};
-use steadfast_cli::output::{CliCommandResult, ClusterReport, ClusterWaitGoal};
 use steadfast_client::api::dev::{DevNodeState, DevNodeView, DevNodesView};
+use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal, survey_until_settled};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::link::{DELIVERY_TIMEOUT, DevNodeAction, DevReply, DevRequest};

@@ -50,9 +50,11 @@ struct ResponseLabels {
 
 /// Process gauges that the node does not know.
 #[derive(Debug, Default)]
-pub(super) struct MemoryAndCertExpiryGauges {
+pub(super) struct ProcessGauges {
     /// How long its certificate is still valid, if it has one.
     pub(super) certificate_s: Option<u64>,
+    /// How long the first user's token to expire is still valid, if any expires.
+    pub(super) token_s: Option<u64>,
     pub(super) memory_limit_bytes: Option<u64>,
     /// The bytes of each part of its memory that is counted.
     pub(super) memory_parts: Vec<(&'static str, u64)>,
@@ -95,7 +97,7 @@ impl HttpMetrics {
     pub(super) fn render(
         &self,
         node: &str,
-        holdings: &MemoryAndCertExpiryGauges,
+        holdings: &ProcessGauges,
         redis: &RedisPorts,
         format: MetricsFormat,
     ) -> String {
@@ -127,12 +129,15 @@ fn method_label(method: &Method) -> &'static str {
 }
 
 /// Registers nothing without `/proc`.
-fn register_process_metrics(registry: &mut Registry, holdings: &MemoryAndCertExpiryGauges) {
+fn register_process_metrics(registry: &mut Registry, holdings: &ProcessGauges) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("steadfast_build", "Build information", build);
     let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
     let help = "Seconds until the node's certificate expires; infinite without TLS";
     registry.register("steadfast_certificate_left_seconds", help, ConstGauge::new(left));
+    let left = holdings.token_s.map_or(f64::INFINITY, |seconds| seconds as f64);
+    let help = "Seconds until the first user's token expires that has no successor; infinite if none will";
+    registry.register("steadfast_token_left_seconds", help, ConstGauge::new(left));
     let limit = holdings.memory_limit_bytes.map_or(f64::INFINITY, |bytes| bytes as f64);
     let help = "The memory_limit setting; infinite without a limit";
     registry.register("steadfast_memory_limit_bytes", help, ConstGauge::new(limit));
@@ -141,7 +146,7 @@ fn register_process_metrics(registry: &mut Registry, holdings: &MemoryAndCertExp
     }
 }
 
-fn register_procfs_metrics(registry: &mut Registry, holdings: &MemoryAndCertExpiryGauges) -> ProcResult<()> {
+fn register_procfs_metrics(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
@@ -265,12 +270,7 @@ mod tests {
         let metrics = HttpMetrics::new();
         metrics.record_request("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.render(
-            node,
-            &MemoryAndCertExpiryGauges::default(),
-            &RedisPorts::default(),
-            MetricsFormat::OpenMetrics,
-        );
+        let text = metrics.render(node, &ProcessGauges::default(), &RedisPorts::default(), MetricsFormat::OpenMetrics);
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -287,12 +287,8 @@ mod tests {
 
     #[test]
     fn process_metrics_come_from_the_os() {
-        let text = HttpMetrics::new().render(
-            "",
-            &MemoryAndCertExpiryGauges::default(),
-            &RedisPorts::default(),
-            MetricsFormat::Prometheus,
-        );
+        let text =
+            HttpMetrics::new().render("", &ProcessGauges::default(), &RedisPorts::default(), MetricsFormat::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sample.unwrap_or_else(|| panic!("no {name} in {text}")).parse::<f64>().expect("a number")

@@ -105,7 +105,7 @@ impl HttpSharedState {
         }
     }
 
-    /// Starts to sample the node's activity, and to answer other nodes' questions about it.
+    /// Starts to sample the node's activity, to log its warnings, and to answer other nodes' questions about it.
     pub(crate) fn start_monitoring(self: &Arc<Self>) -> Task<()> {
         let app = Arc::downgrade(self);
         self.node.status().set_inspection_handler(
@@ -113,7 +113,10 @@ impl HttpSharedState {
             Box::new(move |target| Box::pin(router::answer_peer(app.upgrade(), target))),
         );
         let (activity, node) = (Arc::clone(&self.activity), self.node.clone());
-        spawn(async move { activity.run_sampler(node).await })
+        let log = control::health::log_findings(Arc::downgrade(self));
+        spawn(async move {
+            tokio::join!(activity.run_sampler(node), log);
+        })
     }
 
     /// Enables the routes under `/v1/dev`.

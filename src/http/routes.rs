@@ -2,7 +2,6 @@
 
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
-use steadfast_cli::output::problems::ClusterStatus;
 use steadfast_client::api::activity::{ActivityView, ClientsView, SlowlogView};
 use steadfast_client::api::backup::{
     AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, RestoreTarget,
@@ -18,6 +17,7 @@ use steadfast_client::api::cluster::{
 use steadfast_client::api::command::{CommandAnswer, CommandRequest};
 use steadfast_client::api::dev::DevNodesView;
 use steadfast_client::api::diagnostics::Diagnostics;
+use steadfast_client::api::health::ClusterStatus;
 use steadfast_client::api::incr::{IncrAnswer, IncrRequest};
 use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
 use steadfast_client::api::limits::Limits;

@@ -20,12 +20,12 @@ use tokio::time::{Instant, sleep};
 use super::error::CliError;
 use super::stderr::print_stderr;
 use crate::api::membership::{Already, Kind, Operation, Plan, State};
+use crate::api::units::format_size;
 use crate::client::Client;
 use crate::client::membership::{Begun, Change};
 use crate::output::CliCommandResult;
-use crate::output::membership::{MembershipCliOutput, confirmation_prompt, describe_operation_state};
+use crate::output::membership::{MembershipCliOutput, confirmation_prompt};
 use crate::output::style::{OutputFormat, TerminalStyle};
-use crate::output::units::format_size;
 
 /// How a change is asked for that has an end to wait for.
 #[derive(Clone, Debug, clap::Args)]
@@ -205,7 +205,7 @@ fn show_operation_progress(bar: &ProgressBar, operation: &Operation) {
         _ => "  {bar:10} {pos}/{len} changes, {prefix}, {eta} left  {wide_msg}",
     };
     let waits = operation.waits_for.as_ref().map(|why| format!("waits: {why}"));
-    bar.set_message(waits.unwrap_or_else(|| describe_operation_state(operation)));
+    bar.set_message(waits.unwrap_or_else(|| operation.describe_state()));
     bar.set_prefix(format_size(operation.bytes_left));
     bar.set_style(ProgressStyle::with_template(template).expect("all three are well-formed"));
     bar.set_length(made + left);

@@ -3,8 +3,9 @@
 use super::args::{parse_node_id, parse_shard_id};
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
+use crate::api::health::ShardSummary;
 use crate::client::Client;
-use crate::output::{CliCommandResult, report};
+use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\
 Inspects shards, transfers leadership, and takes snapshots.
@@ -104,7 +105,7 @@ impl ShardSubcommand {
 }
 
 /// Fails if no shard is reported: every cluster has some.
-async fn fetch_shard_report(client: &Client) -> Result<Vec<report::ShardSummary>, CliError> {
+async fn fetch_shard_report(client: &Client) -> Result<Vec<ShardSummary>, CliError> {
     let report = survey_cluster(client).await?;
     if report.shards.is_empty() {
         return Err(CliError::NoShardsReported { headline: report.headline() });

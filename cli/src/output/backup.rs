@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::offline_export::{OfflineExportSummary, UnexportedShard};
 use super::style::TerminalStyle;
-use super::units::{format_size, format_utc};
+use crate::api::units::{format_size, format_utc};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "snake_case", tag = "result")]

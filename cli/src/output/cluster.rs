@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use super::escape;
-use super::problems::LOST_QUORUM_ADVICE;
-use super::report::{ClusterHealthVerdict, ClusterReport, NodeSummary, OngoingOperationNotice, ShardSummary};
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use super::units::{format_size, format_time_ago};
 use crate::api::cluster::{NodeDetails, NodeState, NodesView, Role};
+use crate::api::health::{ClusterHealthVerdict, ClusterReport, NodeSummary, OngoingOperationNotice, ShardSummary};
+use crate::api::units::{format_size, format_time_ago};
 
 pub(super) fn write_cluster_health_line(
     report: &ClusterReport,
@@ -34,7 +33,7 @@ pub(super) fn write_cluster_status(
         let [what, next] = [&warning.what, &warning.next].map(|it| escape::escape_line(it.as_bytes()));
         writeln!(out, "\n {} {what}\n     fix: {next}", style.colorize("33", "warning:"))?;
     }
-    if let Some(hint) = hint_for(report) {
+    if let Some(hint) = report.hint() {
         writeln!(out, "\n hint: {hint}")?;
     }
     if !report.notices.is_empty() {
@@ -47,15 +46,6 @@ pub(super) fn write_cluster_status(
         writeln!(out, "\n{}", shard_table(&report.shards, style))?;
     }
     Ok(())
-}
-
-fn hint_for(report: &ClusterReport) -> Option<&'static str> {
-    if report.lacks_quorum() {
-        return Some(LOST_QUORUM_ADVICE);
-    }
-    let has_three = report.shards.iter().any(|shard| shard.id != 0 && shard.voters.len() == 3);
-    let could_have_five = 5 <= report.nodes.iter().filter(|node| node.well).count() && report.notices.is_empty();
-    (has_three && could_have_five).then_some("to survive the loss of two nodes: steadfast cluster replicas 5")
 }
 
 /// Returns the notices, each with its suggested command beside it, or below if that is too wide.

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 
 use super::escape::escape_line;
 use super::style::TerminalStyle;
+use crate::api::health::{Examination, Severity};
+use crate::api::units::format_count;
 use crate::exit::Exit;
 
 /// The column at which the text of a finding starts.
@@ -15,48 +17,10 @@ const INDENT: usize = 10;
 /// Narrower text is harder to read than lines that the terminal breaks.
 const TEXT_WIDTH_MIN: usize = 24;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// Worth knowing, and possibly intended.
-    Note,
-    /// It costs speed or safety, or will become serious.
-    Warning,
-    /// Data or availability is lost, or about to be.
-    Serious,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DoctorFinding {
-    /// Its kind, for scripts.
-    pub code: String,
-    /// The check that found it.
-    pub check: &'static str,
-    pub severity: Severity,
-    /// The nodes that it concerns; none if it concerns the cluster.
-    pub nodes: Vec<u32>,
-    /// What is wrong, and its effect.
-    pub what: String,
-    pub evidence: Vec<String>,
-    pub fix: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DoctorCheck {
-    pub name: &'static str,
-    /// That of its worst finding.
-    pub severity: Option<Severity>,
-    /// What it saw. `None`: it had no facts.
-    pub measured: Option<String>,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DoctorReport {
-    pub checks: Vec<DoctorCheck>,
-    /// The worst first.
-    pub findings: Vec<DoctorFinding>,
-    /// The codes of findings that were left out, because they matter only in production.
-    pub production_only: Vec<String>,
+    #[serde(flatten)]
+    pub examination: Examination,
     /// The file that was written.
     #[serde(serialize_with = "serialize_path")]
     pub bundle: Option<PathBuf>,
@@ -73,13 +37,13 @@ impl DoctorReport {
     }
 
     fn worst(&self) -> Option<Severity> {
-        self.findings.iter().map(|finding| finding.severity).max()
+        self.examination.findings.iter().map(|finding| finding.severity).max()
     }
 
     pub(super) fn headline(&self) -> String {
         let count = |(severity, noun): (Severity, &str)| {
-            let count = self.findings.iter().filter(|finding| finding.severity == severity).count();
-            (0 < count).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+            let count = self.examination.findings.iter().filter(|finding| finding.severity == severity).count();
+            (0 < count).then(|| format_count(count, noun))
         };
         let nouns = [(Severity::Serious, "serious finding"), (Severity::Warning, "warning"), (Severity::Note, "note")];
         let counts: Vec<_> = nouns.into_iter().filter_map(count).collect();
@@ -98,14 +62,14 @@ impl DoctorReport {
     }
 
     pub(super) fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
-        let name_width = self.checks.iter().map(|check| check.name.len()).max().unwrap_or_default();
-        for check in &self.checks {
+        let name_width = self.examination.checks.iter().map(|check| check.name.len()).max().unwrap_or_default();
+        for check in &self.examination.checks {
             let is_skipped = check.measured.is_none() && check.severity.is_none();
             let (word, colour) = if is_skipped { ("skipped", "2") } else { label(check.severity) };
             let measured = wrap(check.measured.as_deref().unwrap_or("no facts"), INDENT + name_width + 2, style);
             writeln!(out, " {}  {:name_width$}  {measured}", style.colorize(colour, &format!("{word:7}")), check.name)?;
         }
-        for finding in &self.findings {
+        for finding in &self.examination.findings {
             let (word, colour) = label(Some(finding.severity));
             let what = wrap(&format!("{} [{}]", finding.what, finding.code), INDENT, style);
             writeln!(out, "\n {} {what}", style.colorize(colour, &format!("{word:>7}:")))?;
@@ -115,8 +79,8 @@ impl DoctorReport {
             writeln!(out, "{:>9} {}", "fix:", wrap(&finding.fix, INDENT, style))?;
         }
         writeln!(out, "\n{}", style.colorize(label(self.worst()).1, &self.headline()))?;
-        if !self.production_only.is_empty() {
-            let count = self.production_only.len();
+        if !self.examination.production_only.is_empty() {
+            let count = self.examination.production_only.len();
             let hint = format!("this cluster is on loopback; --production shows {count} more");
             writeln!(out, "{}", wrap(&hint, 0, style))?;
         }
@@ -157,10 +121,11 @@ fn wrap(text: &str, indent: usize, style: TerminalStyle) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::health::{CheckResult, Finding};
 
     #[test]
     fn doctor_report_fits_the_terminal_and_exits_with_10_only_if_serious() {
-        let finding = DoctorFinding {
+        let finding = Finding {
             code: "disk-low".to_owned(),
             check: "disk",
             severity: Severity::Warning,
@@ -170,10 +135,11 @@ mod tests {
             fix: "free some space, or see `steadfast keys --big` now".to_owned(),
         };
         let checks = vec![
-            DoctorCheck { name: "disk", severity: Some(Severity::Warning), measured: Some("1GiB free".to_owned()) },
-            DoctorCheck { name: "clocks", severity: None, measured: None },
+            CheckResult { name: "disk", severity: Some(Severity::Warning), measured: Some("1GiB free".to_owned()) },
+            CheckResult { name: "clocks", severity: None, measured: None },
         ];
-        let mut report = DoctorReport { checks, findings: vec![finding], production_only: Vec::new(), bundle: None };
+        let examination = Examination { checks, findings: vec![finding], production_only: Vec::new() };
+        let mut report = DoctorReport { examination, bundle: None };
         let (style, mut out) =
             (TerminalStyle { is_terminal: true, colour: false, unicode: false, width: Some(44) }, vec![]);
         report.write_table(style, &mut out).unwrap();
@@ -190,7 +156,7 @@ mod tests {
 ";
         assert_eq!(String::from_utf8(out).unwrap(), expected);
         assert_eq!(report.exit_code(), Exit::Done);
-        report.findings[0].severity = Severity::Serious;
+        report.examination.findings[0].severity = Severity::Serious;
         assert_eq!(report.exit_code(), Exit::Unhealthy);
     }
 }

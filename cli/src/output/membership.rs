@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use super::units::{format_size, format_utc};
 use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, State};
+use crate::api::units::{format_count, format_size, format_utc};
 use crate::client::membership::Change;
 use crate::exit::Exit;
 
@@ -59,7 +59,7 @@ impl MembershipCliOutput {
                 let took = operation_duration(operation).filter(|_| moves);
                 let changes = format_count(operation.changes_made as usize, "change");
                 let took = took.map(|took| format!(" ({changes} in {})", format_duration(took)));
-                writeln!(out, "{}{}", describe_operation_state(operation), took.unwrap_or_default())
+                writeln!(out, "{}{}", operation.describe_state(), took.unwrap_or_default())
             }
             Self::History(operations) if operations.is_empty() => {
                 writeln!(out, "this cluster has no operations yet")
@@ -120,15 +120,6 @@ fn next_step_hint(operation: &Operation) -> Option<String> {
     }
 }
 
-pub(super) fn describe_remaining_work(operation: &Operation) -> Option<String> {
-    let changes = operation.changes_left;
-    let bytes = match operation.bytes_left {
-        0 => String::new(),
-        bytes => format!(" and {}", format_size(bytes)),
-    };
-    (0 < changes).then(|| format!("{}{bytes}", format_count(changes as usize, "change")))
-}
-
 pub(crate) fn confirmation_prompt(change: &Change) -> String {
     match change {
         Change::Add { peer } => format!("Add the node at {peer}?"),
@@ -141,45 +132,6 @@ pub(crate) fn confirmation_prompt(change: &Change) -> String {
         Change::Pause => "Pause placement?".to_owned(),
         Change::Resume => "Resume placement?".to_owned(),
         Change::Replicas { count } => format!("Keep {count} replicas of each shard?"),
-    }
-}
-
-pub(crate) fn describe_operation_state(operation: &Operation) -> String {
-    let name = |node: Option<u32>| node.map_or_else(|| "?".to_owned(), |node| format!("n{node}"));
-    let (node, old) = (name(operation.node), name(operation.replaces));
-    if let Some(why) = &operation.failed {
-        return format!("{} failed: {why}", operation_title(operation));
-    }
-    let done = operation.state == State::Done;
-    match operation.kind {
-        Kind::Add if done => format!("{node} has joined"),
-        Kind::Add => format!("{node} is joining"),
-        Kind::Replace if done => format!("{node} has replaced {old}"),
-        Kind::Replace => format!("{node} is replacing {old}"),
-        Kind::Remove if done => format!("{node} has left"),
-        Kind::Remove => format!("{node} is leaving"),
-        Kind::Drain if done => format!("{node} is drained: it leads nothing and gets no replicas"),
-        Kind::Drain => format!("{node} is transferring its leadership"),
-        Kind::Undrain => format!("{node} may lead and get replicas again"),
-        Kind::Pause => "placement is paused: no more replicas move".to_owned(),
-        Kind::Resume => "placement is resumed".to_owned(),
-        Kind::Replicas if done => format!("each shard has {} replicas", operation.replicas.unwrap_or_default()),
-        Kind::Replicas => format!("each shard is getting {} replicas", operation.replicas.unwrap_or_default()),
-    }
-}
-
-fn operation_title(operation: &Operation) -> String {
-    let name = |node: Option<u32>| node.map(|node| format!(" n{node}")).unwrap_or_default();
-    let (node, old) = (name(operation.node), name(operation.replaces));
-    match operation.kind {
-        Kind::Add => format!("add{node}"),
-        Kind::Replace => format!("replace{old} with{node}"),
-        Kind::Remove => format!("remove{node}"),
-        Kind::Drain => format!("drain{node}"),
-        Kind::Undrain => format!("undrain{node}"),
-        Kind::Pause => "pause".to_owned(),
-        Kind::Resume => "resume".to_owned(),
-        Kind::Replicas => format!("{} replicas", operation.replicas.unwrap_or_default()),
     }
 }
 
@@ -248,7 +200,7 @@ fn operation_history_table(operations: &[Operation], style: TerminalStyle) -> St
         let took = operation_duration(it).map(format_duration);
         vec![
             it.id.to_string(),
-            operation_title(it),
+            it.title(),
             format_utc(it.begun_ms),
             or_dash(took),
             it.changes_made.to_string(),
@@ -277,8 +229,4 @@ fn format_duration(time: Duration) -> String {
         0..60 => format!("{:.1}s", time.as_secs_f64()),
         s => format!("{}m{:02}s", s / 60, s % 60),
     }
-}
-
-fn format_count(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -10,11 +10,10 @@ use self::data::KeyCommandOutput;
 use self::json::{insert_text_or_base64_field, response_metadata_json};
 use self::membership::MembershipCliOutput;
 use self::offline_export::OfflineExportSummary;
-use self::report::{ClusterHealthVerdict, ShardSummary};
-pub use self::report::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
 use self::style::{OutputFormat, TerminalStyle};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
 use crate::api::duration::{duration_to_ms, format_ms};
+use crate::api::health::{ClusterHealthVerdict, ClusterReport, ClusterWaitGoal, ShardSummary};
 use crate::api::membership::FinishedUpgrade;
 use crate::api::namespace::NamespacesView;
 use crate::client::kv::{Deleted, Read, Stored};
@@ -29,14 +28,11 @@ pub mod escape;
 mod json;
 pub(crate) mod membership;
 pub mod offline_export;
-pub mod problems;
-pub(crate) mod report;
 pub(crate) mod sessions;
 pub(crate) mod skipped;
 pub mod style;
 mod table;
 mod topology;
-pub mod units;
 pub(crate) mod users;
 
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use super::units::format_utc;
+use crate::api::units::format_utc;
 use crate::exit::Exit;
 
 /// Keys from data directories.

@@ -12,10 +12,10 @@
 use std::io::{self, Write};
 
 use super::cluster::write_cluster_health_line;
-use super::report::{ClusterReport, NodeSummary, ShardSummary};
 use super::style::TerminalStyle;
-use super::units::format_time_ago;
 use crate::api::cluster::Role;
+use crate::api::health::{ClusterReport, NodeSummary, ShardSummary};
+use crate::api::units::format_time_ago;
 
 const WIDTH_DEFAULT: usize = 80;
 /// The width of the column with the age of each node's report.

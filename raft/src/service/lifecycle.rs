@@ -20,7 +20,7 @@ use super::keys::views::CollectionViewStore;
 use super::{Node, NodeInner, dispatch, settings};
 use crate::cluster::bootstrap::ClusterBootstrapper;
 use crate::cluster::membership::{LocalMembershipReconciler, peers};
-use crate::cluster::status::{StatusMonitor, alerts};
+use crate::cluster::status::{StatusMonitor, outages};
 use crate::node::context::NodeContext;
 use crate::node::directory::{self, DataDirectory};
 use crate::node::leaders::LeaderBalancer;
@@ -221,9 +221,8 @@ impl NodeInner {
     /// Starts the background tasks. Each gets its seed by its place in this order.
     fn spawn_tasks(self: &Arc<Self>) {
         self.spawn(|inner| confirm::run_read_confirmer(Arc::clone(&inner.router)));
-        self.spawn(|inner| alerts::warn_of_high_latency(Arc::clone(&inner.monitor)));
         self.spawn(|inner| peers::rediscover_peers(Arc::clone(&inner.membership)));
-        self.spawn(|inner| alerts::run_alert_logger(Arc::clone(&inner.monitor)));
+        self.spawn(|inner| outages::log_outages(Arc::clone(&inner.monitor)));
         self.spawn(|inner| async move { inner.channels.run().await });
         self.spawn(|inner| async move {
             if let Err(error) = inner.ctx.directory.wait_out_previous_boot_lease().await {

@@ -44,7 +44,7 @@ fn probe_is_invisible_and_notices_lost_writes() {
         hosts[leader].node.stop_without_handover().await;
         sleep(Duration::from_secs(10)).await;
         let survivor = &hosts[(leader + 1) % 3].node;
-        assert_eq!(survivor.status().cluster_problems().warnings[0].code, "probe-violation");
+        assert!(survivor.status().conditions().probe_violation.is_some());
         assert!(
             survivor
                 .status()

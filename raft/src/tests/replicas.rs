@@ -210,6 +210,44 @@ fn node_with_a_full_disk_keeps_running() {
     });
 }
 
+#[test]
+fn peers_learn_of_a_snapshot_that_does_not_fit_until_one_does() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let (leader, other) = bootstrap_one_shard(&hosts).await;
+        let (small, shard) = (&hosts[other], hosts[other].node.inner.replicas.get(ShardId(1)).expect("a replica"));
+        for (free_bytes, lacks_space) in [(0, true), (1 << 30, false)] {
+            hosts[leader].put(0).await.expect("there is room");
+            sleep(NOTICED).await;
+            small.disk.set_free_bytes(free_bytes);
+            let content = shard.read_applied_state().clone();
+            assert_eq!(shard.snapshots().save(content).await.is_err(), lacks_space);
+            small.disk.set_free_bytes(1 << 30);
+            sleep(NOTICED).await;
+            let (_, hazards) = &hosts[leader].node.status().conditions().reports[&small.node.id()];
+            assert_eq!(hazards.lacks_snapshot_space, lacks_space);
+        }
+    });
+}
+
+#[test]
+fn leader_without_a_quorum_claims_to_lead_nothing() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(NOTICED).await;
+        let node = &hosts[leader].node;
+        let claims = || {
+            let in_metrics = node.status().render_metrics().contains("steadfast_shard_leads{shard=\"1\"} 1");
+            let named = [node.status().cluster().shards[1].leader, node.status().routing_info().shards[0].leader];
+            (in_metrics, named.map(|leader| leader == Some(node.id())))
+        };
+        assert_eq!(claims(), (true, [true; 2]));
+        let others = hosts.iter().filter(|host| host.node.id() != node.id());
+        join_all(others.map(|host| host.node.stop_without_handover())).await;
+        sleep(NOTICED).await;
+        assert_eq!(claims(), (false, [false; 2]));
+    });
+}
+
 /// Whoever has room for small entries alone would refuse some writes while others have room for all.
 #[test]
 fn leadership_moves_off_a_disk_too_full_for_the_largest_entry() {
@@ -304,7 +342,7 @@ fn a_node_is_ready_only_once_it_has_caught_up() {
         let is_ready_for_peer = || {
             let is_connected = hosts[0].node.inner.ctx.transport().peer(NodeId(3));
             is_connected.is_some_and(|peer| peer.is_connected())
-                && !hosts[0].node.status().cluster_problems().unready.contains_key(&NodeId(3))
+                && !hosts[0].node.status().conditions().unready.contains_key(&NodeId(3))
         };
         let began = Instant::now();
         while back.node.status().why_not_ready().is_some() && !is_ready_for_peer() {
@@ -318,7 +356,7 @@ fn a_node_is_ready_only_once_it_has_caught_up() {
         for number in 0..200 {
             hosts[0].put(number).await.expect("all are up");
             assert_eq!(back.node.status().why_not_ready(), None);
-            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.status().cluster_problems());
+            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.status().conditions());
             sleep(Duration::from_millis(50)).await;
         }
     });

@@ -2,6 +2,7 @@
 //! replicas, and the inputs of leader balancing.
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
+//! Version 5 adds [`NodeHazards`], for peers that run 0.4 or later.
 //!
 //! # Addresses
 //!
@@ -29,7 +30,9 @@ use steadfast_codec::{
 use super::boots::BootNumberAndNonce;
 use crate::sys::net::PeerAddress;
 
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
+/// The version of release 0.3.
+const VERSION_WITHOUT_HAZARDS: u8 = 4;
 /// The version of releases 0.1 and 0.2.
 const VERSION_WITHOUT_HEALTH: u8 = 3;
 /// Most replicas of a node: one of each shard.
@@ -57,6 +60,18 @@ pub struct PeerStatusMessage {
     pub transfers: Vec<LeaderTransferRecord>,
     /// Its health. `None`: one of the two nodes runs a release before 0.3.
     pub health: Option<NodeHealthReport>,
+    /// `None`: one of the two nodes runs a release before 0.4. Only an exchange with `health` has them.
+    pub hazards: Option<NodeHazards>,
+}
+
+/// What may harm the cluster later, although the node serves now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeHazards {
+    pub holds_upgrade: bool,
+    /// Whether a snapshot has lately failed for lack of disk space.
+    pub lacks_snapshot_space: bool,
+    /// See [`ClusterToken::fingerprints`](super::token::ClusterToken::fingerprints).
+    pub token_fingerprints: Vec<u64>,
 }
 
 /// A node's health, which its peers include in their status.
@@ -86,7 +101,7 @@ pub struct ClientPorts {
     pub redis_cluster: Option<u16>,
 }
 
-/// A field that takes no bytes when it is absent. It must be the last.
+/// A field that takes no bytes when it is absent. All fields after it must then be absent too.
 struct OptionalTrailingField;
 
 impl<T: Encode + Decode> CustomFieldCodec<Option<T>> for OptionalTrailingField {
@@ -162,6 +177,11 @@ layout!(struct PeerStatusMessage {
     eligibility,
     transfers: LengthPrefixedListCodec::U32(limits::TRANSFERS_KEPT_MAX, "number of transfers"),
     health: OptionalTrailingField,
+    hazards: OptionalTrailingField,
+});
+layout!(struct NodeHazards {
+    holds_upgrade, lacks_snapshot_space,
+    token_fingerprints: LengthPrefixedListCodec::U32(2, "number of tokens"),
 });
 layout!(struct NodeHealthReport {
     unready: OptionalValueCodec(TruncatingTextCodec),
@@ -184,8 +204,8 @@ impl PeerStatusMessage {
     }
 
     pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
-        let is_old = body.first() == Some(&VERSION_WITHOUT_HEALTH);
-        let version = if is_old { VERSION_WITHOUT_HEALTH } else { VERSION };
+        let version =
+            body.first().copied().filter(|it| (VERSION_WITHOUT_HEALTH..VERSION).contains(it)).unwrap_or(VERSION);
         let exchange = Self::from_versioned(body, version, "an exchange")?;
         if exchange.format_version() != version {
             return Err(DecodeError::invalid("an exchange's length does not fit its version"));
@@ -194,7 +214,11 @@ impl PeerStatusMessage {
     }
 
     fn format_version(&self) -> u8 {
-        if self.health.is_some() { VERSION } else { VERSION_WITHOUT_HEALTH }
+        match (&self.health, &self.hazards) {
+            (None, _) => VERSION_WITHOUT_HEALTH,
+            (Some(_), None) => VERSION_WITHOUT_HAZARDS,
+            (Some(_), Some(_)) => VERSION,
+        }
     }
 }
 

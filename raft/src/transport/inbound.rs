@@ -416,6 +416,7 @@ impl InboundPeerConnection<'_> {
         let mut own = (self.inner.callbacks.make_exchange)();
         // In the version of the request, which the peer certainly reads.
         own.health.take_if(|_| exchange.health.is_none());
+        own.hazards.take_if(|_| exchange.hazards.is_none());
         Ok(own.encode())
     }
 

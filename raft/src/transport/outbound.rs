@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use steadfast_codec::limits;
-use steadfast_codec::types::{BootNumber, GroupId, NodeId};
+use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReleaseVersion};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -246,6 +246,7 @@ impl OutboundPeerConnection<'_> {
     fn send_status_exchange(&mut self) {
         let mut own = (self.inner.callbacks.make_exchange)();
         own.health.take_if(|_| !self.peer.supports_health_reports());
+        own.hazards.take_if(|_| self.peer.release() < Some(ReleaseVersion::V0_4));
         let asked = self.link.enqueue_request(PeerRequestKind::Exchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
         self.send_addresses(&self.inner.addresses_to_gossip(self.peer.node));

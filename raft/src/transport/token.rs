@@ -83,6 +83,17 @@ impl ClusterToken {
         self.0.load().iter().fold(false, |matches, token| matches | bool::from(token.ct_eq(presented)))
     }
 
+    /// Returns a MAC under each token, first the one in use, by which peers that have proved themselves notice that
+    /// their tokens have drifted apart. It reveals no more than a handshake does.
+    pub fn fingerprints(&self) -> Vec<u64> {
+        let fingerprint = |token: &[u8]| {
+            let mac = Hmac::<Sha256>::new_from_slice(token).expect("HMAC takes keys of any length");
+            let mac = mac.chain_update(b"fingerprint").finalize().into_bytes();
+            u64::from_be_bytes(mac[..8].try_into().expect("a MAC is longer"))
+        };
+        self.0.load().iter().map(|token| fingerprint(token)).collect()
+    }
+
     /// Changes it for all clones. Connections that are open stay so.
     pub fn replace(&self, new: &Self) {
         self.0.store(new.0.load_full());

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use steadfast_cli::command::CliError;
-use steadfast_cli::output::units::format_size;
 use steadfast_client::api::backup::RestoreTarget;
 use steadfast_client::api::routing::Shard;
+use steadfast_client::api::units::format_size;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{NodeId, Slot};
 use steadfast_state::entry::eviction::EvictionPolicy;

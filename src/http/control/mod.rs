@@ -16,7 +16,7 @@ use steadfast_raft::node::NodeTuning;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::head;
-use super::metrics::{MemoryAndCertExpiryGauges, MetricsFormat};
+use super::metrics::{MetricsFormat, ProcessGauges};
 use super::problem::{self, ErrorCode};
 use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, json_response};
@@ -28,6 +28,7 @@ pub(super) mod backup;
 pub(super) mod cache;
 pub(super) mod dev;
 pub(super) mod diagnostics;
+pub(super) mod health;
 pub(super) mod init;
 pub(super) mod libraries;
 pub(super) mod membership;
@@ -57,8 +58,9 @@ pub(super) fn handle_metrics(app: &HttpSharedState, _: &HttpConnectionContext, r
     memory_parts.push(("requests", memory.requests_held_bytes()));
     let mut memory_parts_max = app.node.status().memory_max_by_part();
     memory_parts_max.push(("requests", memory.requests_bytes_max()));
-    let holdings = MemoryAndCertExpiryGauges {
+    let holdings = ProcessGauges {
         certificate_s,
+        token_s: health::token_lifetimes(&app.node).ending().map(|(_, _, left_ms)| left_ms / 1_000).min(),
         memory_limit_bytes: memory.limit_bytes,
         memory_parts,
         memory_parts_max,
@@ -92,23 +94,16 @@ pub(super) async fn handle_cluster_view(app: &HttpSharedState, uri: &Uri) -> Htt
 
 fn local_view(app: &HttpSharedState) -> ClusterView {
     let (node, certificate_days) = (&app.node, app.tls.as_ref().map(TlsContext::days_left));
-    view::status_to_wire(
-        &node.status().cluster(),
-        &node.status().cluster_problems(),
-        node.status().why_not_ready(),
-        certificate_days,
-    )
+    let (status, conditions) = (node.status(), node.status().conditions());
+    let warnings = health::local_facts(node, &conditions).warnings();
+    view::status_to_wire(&status.cluster(), &conditions, status.why_not_ready(), certificate_days, warnings)
 }
 
 pub(super) fn list_nodes(app: &HttpSharedState) -> HttpHandlerResult {
-    let node = &app.node;
+    let status = app.node.status();
     Ok(json_response(
         StatusCode::OK,
-        &view::nodes_to_wire(
-            &node.status().cluster(),
-            &node.status().node_reports(),
-            &node.status().cluster_problems(),
-        ),
+        &view::nodes_to_wire(&status.cluster(), &status.node_reports(), &status.conditions()),
     ))
 }
 

@@ -7,9 +7,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use steadfast_cli::command::cluster::survey::survey_until_settled;
-use steadfast_cli::output::{ClusterReport, EndpointStatusResult};
 use steadfast_client::api::cluster::{ClusterView, NodeView};
+use steadfast_client::api::health::{ClusterReport, EndpointStatusResult, survey_until_settled};
 use steadfast_codec::types::NodeId;
 use tokio::time::timeout;
 

@@ -2,8 +2,7 @@
 
 use steadfast_client::api::{cluster as wire, routing};
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole};
-use steadfast_raft::cluster::status::health::UnreadyNodesAndWarnings;
-use steadfast_raft::cluster::status::warnings::ClusterWarning;
+use steadfast_raft::cluster::status::health::ClusterConditions;
 use steadfast_raft::node::api::{
     BootstrappedCluster, ClientRoutingTable, LocalClusterStatus, LocalShardStatus, NodeReachability, NodeReport,
     ReplicaStateHash, ShardReport, ShardRoute,
@@ -13,9 +12,10 @@ use steadfast_state::machine::meta::NodePhase;
 
 pub(super) fn status_to_wire(
     status: &LocalClusterStatus,
-    conditions: &UnreadyNodesAndWarnings,
+    conditions: &ClusterConditions,
     unready: Option<String>,
     certificate_days: Option<u64>,
+    warnings: Vec<wire::Warning>,
 ) -> wire::ClusterView {
     wire::ClusterView {
         cluster: status.member.map(|(cluster, _)| cluster.to_string()),
@@ -29,16 +29,7 @@ pub(super) fn status_to_wire(
         paused: status.paused,
         nodes: status.nodes.iter().map(|node| node_to_wire(node, conditions)).collect(),
         shards: status.shards.iter().map(shard_to_wire).collect(),
-        warnings: conditions.warnings.iter().map(warning_to_wire).collect(),
-    }
-}
-
-fn warning_to_wire(warning: &ClusterWarning) -> wire::Warning {
-    wire::Warning {
-        code: warning.code.to_owned(),
-        nodes: warning.nodes.iter().map(|NodeId(node)| *node).collect(),
-        what: warning.message.clone(),
-        next: warning.advice.clone(),
+        warnings,
     }
 }
 
@@ -46,7 +37,7 @@ fn warning_to_wire(warning: &ClusterWarning) -> wire::Warning {
 pub(super) fn nodes_to_wire(
     status: &LocalClusterStatus,
     facts: &[NodeReport],
-    conditions: &UnreadyNodesAndWarnings,
+    conditions: &ClusterConditions,
 ) -> wire::NodesView {
     let both = status.nodes.iter().filter_map(|it| Some((it, facts.iter().find(|of| of.node == it.node)?)));
     wire::NodesView {
@@ -87,7 +78,7 @@ pub(super) fn hash_to_wire(hash: ReplicaStateHash) -> wire::ShardHash {
     wire::ShardHash { shard: shard.0, applied: applied.map(position_to_wire), hash: format!("{hash:032x}") }
 }
 
-fn node_to_wire(node: &NodeReachability, conditions: &UnreadyNodesAndWarnings) -> wire::NodeView {
+fn node_to_wire(node: &NodeReachability, conditions: &ClusterConditions) -> wire::NodeView {
     wire::NodeView {
         id: node.node.0,
         state: match node.phase {
@@ -110,7 +101,7 @@ fn node_to_wire(node: &NodeReachability, conditions: &UnreadyNodesAndWarnings) -
 fn node_details_to_wire(
     status: &NodeReachability,
     facts: &NodeReport,
-    conditions: &UnreadyNodesAndWarnings,
+    conditions: &ClusterConditions,
 ) -> wire::NodeDetails {
     let told = facts.report_age_ms.is_some();
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
@@ -230,12 +221,16 @@ mod tests {
                 confirmed_ms_ago: None,
             }],
         };
-        let (message, advice) = ("full".to_owned(), "delete".to_owned());
-        let conditions = UnreadyNodesAndWarnings {
-            unready: [(NodeId(2), "behind".to_owned())].into(),
-            warnings: vec![ClusterWarning { code: "memory-full", nodes: vec![NodeId(2)], message, advice }],
-        };
-        let view = status_to_wire(&status, &conditions, None, Some(364));
+        let [code, what, next] = ["memory-full", "full", "delete"].map(str::to_owned);
+        let conditions =
+            ClusterConditions { unready: [(NodeId(2), "behind".to_owned())].into(), ..ClusterConditions::default() };
+        let view = status_to_wire(
+            &status,
+            &conditions,
+            None,
+            Some(364),
+            vec![wire::Warning { code, nodes: vec![2], what, next }],
+        );
         let json = serde_json::to_value(view).expect("JSON");
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc",
@@ -331,7 +326,7 @@ mod tests {
             replicas: Vec::new(),
             lag_entries: None,
         };
-        let conditions = UnreadyNodesAndWarnings::default();
+        let conditions = ClusterConditions::default();
         let json = serde_json::to_value(nodes_to_wire(&status, &[told.clone(), untold], &conditions));
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc", "node": 1, "age_ms": 0,

@@ -108,8 +108,7 @@ pub struct ClusterView {
 /// A condition that costs writes or data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Warning {
-    /// Its kind: `memory-full`, `import-evicted`, `uneven-memory`, `no-memory-limit` or
-    /// `redis-cluster-port`. Later releases may add others.
+    /// Its kind, such as `memory-full`. Later releases may add others.
     pub code: String,
     /// The nodes that cause it.
     pub nodes: Vec<u32>,

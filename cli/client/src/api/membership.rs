@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::units::{format_count, format_size};
+
 use super::problem::Problem;
 
 /// Where operations are.
@@ -135,6 +137,59 @@ pub struct Operation {
     /// For a drain, warnings to read before stopping the node.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+impl Operation {
+    /// Says what the operation does or has done, such as `n4 is joining`.
+    pub fn describe_state(&self) -> String {
+        let name = |node: Option<u32>| node.map_or_else(|| "?".to_owned(), |node| format!("n{node}"));
+        let (node, old) = (name(self.node), name(self.replaces));
+        if let Some(why) = &self.failed {
+            return format!("{} failed: {why}", self.title());
+        }
+        let done = self.state == State::Done;
+        match self.kind {
+            Kind::Add if done => format!("{node} has joined"),
+            Kind::Add => format!("{node} is joining"),
+            Kind::Replace if done => format!("{node} has replaced {old}"),
+            Kind::Replace => format!("{node} is replacing {old}"),
+            Kind::Remove if done => format!("{node} has left"),
+            Kind::Remove => format!("{node} is leaving"),
+            Kind::Drain if done => format!("{node} is drained: it leads nothing and gets no replicas"),
+            Kind::Drain => format!("{node} is transferring its leadership"),
+            Kind::Undrain => format!("{node} may lead and get replicas again"),
+            Kind::Pause => "placement is paused: no more replicas move".to_owned(),
+            Kind::Resume => "placement is resumed".to_owned(),
+            Kind::Replicas if done => format!("each shard has {} replicas", self.replicas.unwrap_or_default()),
+            Kind::Replicas => format!("each shard is getting {} replicas", self.replicas.unwrap_or_default()),
+        }
+    }
+
+    /// Returns the operation's name, such as `drain n2`.
+    pub fn title(&self) -> String {
+        let name = |node: Option<u32>| node.map(|node| format!(" n{node}")).unwrap_or_default();
+        let (node, old) = (name(self.node), name(self.replaces));
+        match self.kind {
+            Kind::Add => format!("add{node}"),
+            Kind::Replace => format!("replace{old} with{node}"),
+            Kind::Remove => format!("remove{node}"),
+            Kind::Drain => format!("drain{node}"),
+            Kind::Undrain => format!("undrain{node}"),
+            Kind::Pause => "pause".to_owned(),
+            Kind::Resume => "resume".to_owned(),
+            Kind::Replicas => format!("{} replicas", self.replicas.unwrap_or_default()),
+        }
+    }
+
+    /// Returns the changes and bytes that are left, if any.
+    pub(super) fn describe_remaining_work(&self) -> Option<String> {
+        let changes = self.changes_left;
+        let bytes = match self.bytes_left {
+            0 => String::new(),
+            bytes => format!(" and {}", format_size(bytes)),
+        };
+        (0 < changes).then(|| format!("{}{bytes}", format_count(changes as usize, "change")))
+    }
 }
 
 /// The type of an administrative operation.

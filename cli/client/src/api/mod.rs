@@ -13,6 +13,7 @@ pub mod dev;
 pub mod diagnostics;
 pub mod duration;
 pub mod header;
+pub mod health;
 pub mod incr;
 pub mod key;
 pub mod library;
@@ -31,6 +32,7 @@ pub mod session;
 pub mod slot;
 pub mod ttl;
 pub mod txn;
+pub mod units;
 pub mod users;
 pub mod watch;
 

@@ -1,4 +1,4 @@
-//! Sizes and times, for people.
+//! Sizes, counts and times, for people.
 
 /// Returns a size to three digits, in the units that settings have.
 pub fn format_size(bytes: u64) -> String {
@@ -15,7 +15,7 @@ pub fn format_size(bytes: u64) -> String {
 }
 
 /// Returns a duration to about three digits.
-pub(crate) fn format_micros(us: u64) -> String {
+pub(super) fn format_micros(us: u64) -> String {
     let (scale, unit) = match us {
         ..1_000 => return format!("{us} us"),
         1_000..1_000_000 => (1_000, "ms"),
@@ -25,7 +25,23 @@ pub(crate) fn format_micros(us: u64) -> String {
     if whole < 100 { format!("{whole}.{tenths} {unit}") } else { format!("{whole} {unit}") }
 }
 
-pub(super) fn format_time_ago(age_ms: Option<u64>) -> String {
+/// Returns a duration in its largest whole unit.
+pub(super) fn format_time_left(ms: u64) -> String {
+    match ms / 1_000 {
+        s @ ..120 => format!("{s} s"),
+        s @ ..7_200 => format!("{} min", s / 60),
+        s @ ..172_800 => format!("{} h", s / 3_600),
+        s => format!("{} days", s / 86_400),
+    }
+}
+
+/// Returns `1 change` or `2 changes`.
+pub fn format_count(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Returns `never`, `now` or an age such as `4 s ago`.
+pub fn format_time_ago(age_ms: Option<u64>) -> String {
     match age_ms {
         None => "never".to_owned(),
         Some(0) => "now".to_owned(),
@@ -36,7 +52,7 @@ pub(super) fn format_time_ago(age_ms: Option<u64>) -> String {
 }
 
 /// `2026-11-22 00:37:37`.
-pub(crate) fn format_utc(unix_ms: u64) -> String {
+pub fn format_utc(unix_ms: u64) -> String {
     let (days, second) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
     // Years that begin in March have their leap day at the end, and every 400 of them are alike.
     let day = days + 719_468;

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
-use self::survey::{survey_cluster, survey_until_settled};
+use self::survey::survey_cluster;
 use super::change::ConfirmAndWaitFlags;
 use super::change::wait_for_operation;
 use super::error::CliError;
 use super::stderr::print_stderr;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
+use crate::api::health::{ClusterReport, survey_until_settled};
 use crate::api::membership::State;
 use crate::client::membership::Change;
 use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
-use crate::output::report::ClusterReport;
 
 pub mod survey;
 mod wait;

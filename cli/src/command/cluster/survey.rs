@@ -8,18 +8,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::api::cluster::{ClusterView, ShardsView};
+use crate::api::health::{ClusterReport, EndpointStatusResult};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
-use crate::output::report::{ClusterReport, EndpointStatusResult};
 
 /// Maximum nodes to ask. A cluster has no more.
 const NODES_MAX: usize = 100;
 
 const FAILURE_DETECTION_TIME: Duration = Duration::from_millis(200);
-
-/// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
-const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a survey waits for endpoints, where that is less than the client's timeout.
 #[derive(Clone, Copy, Debug)]
@@ -40,21 +36,6 @@ type ClusterStatusByEndpoint = BTreeMap<String, Result<ClusterView, ClientError>
 /// A node that rejects the token is up, so that is the error if no other responded.
 pub(crate) async fn survey_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
     survey_with_timeouts(client, None).await
-}
-
-/// Repeats a survey for a moment while a leader may be changing, so that a routine transfer raises no alarm.
-pub async fn survey_until_settled<F, E>(mut survey: impl FnMut() -> F) -> Result<ClusterReport, E>
-where
-    F: Future<Output = Result<ClusterReport, E>>,
-{
-    let started = Instant::now();
-    loop {
-        let report = survey().await?;
-        if !report.may_be_between_leaders() || LEADERLESS_GRACE <= started.elapsed() {
-            return Ok(report);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Like [`survey_cluster`], but gives up on endpoints that exceed the timeouts.

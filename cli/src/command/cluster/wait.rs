@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::survey::{StatusPollTimeouts, survey_with_timeouts};
+use crate::api::health::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
 use crate::client::{Client, ClientError};
 use crate::command::args::parse_wait_duration;
 use crate::output::CliCommandResult;
-use crate::output::report::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
 
 pub(super) const HELP: &str = "\
 Waits until the cluster is healthy, or every shard has a leader.
@@ -33,13 +34,21 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClusterWaitCliArgs {
     /// Condition to wait for
-    #[arg(long = "for", value_name = "GOAL", default_value = "healthy")]
+    #[arg(long = "for", value_name = "GOAL", default_value = "healthy", value_parser = goal_parser())]
     goal: ClusterWaitGoal,
 
     /// How long to wait, such as 30s or 10m
     // It takes the place of the client's option of this name, which bounds one request.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_wait_duration)]
     timeout: Duration,
+}
+
+fn goal_parser() -> impl TypedValueParser<Value = ClusterWaitGoal> {
+    let goals = PossibleValuesParser::new([
+        PossibleValue::new("healthy").help("Every node is up and ready, and every shard has a leader"),
+        PossibleValue::new("leader").help("Every shard has a leader"),
+    ]);
+    goals.map(|goal| if goal == "leader" { ClusterWaitGoal::Leader } else { ClusterWaitGoal::Healthy })
 }
 
 impl ClusterWaitCliArgs {

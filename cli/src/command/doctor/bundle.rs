@@ -11,7 +11,7 @@ use std::path::Path;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::facts::{ClusterFacts, NodeFacts};
+use crate::api::health::{HealthFacts, NodeFacts};
 use crate::client::{Client, ClientError};
 use crate::command::error::CliError;
 use crate::output::doctor::DoctorReport;
@@ -27,12 +27,8 @@ const ROUTES: [(&str, &str); 7] = [
     ("eviction", "/v1/eviction"),
 ];
 
-pub(super) async fn write_bundle(
-    path: &Path,
-    client: &Client,
-    facts: &ClusterFacts,
-    report: &DoctorReport,
-) -> Result<(), CliError> {
+pub(super) async fn write_bundle(path: &Path, client: &Client, facts: &HealthFacts) -> Result<(), CliError> {
+    let report = DoctorReport { examination: facts.examine(), bundle: None };
     let bundle = json!({
         "client_version": env!("CARGO_PKG_VERSION"),
         "doctor": report.to_json(),

@@ -4,8 +4,8 @@ use super::*;
 use crate::api::cluster::{
     ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView, Unreachable,
 };
-use crate::command::cluster::survey::survey_until_settled;
-use crate::output::report::{ClusterHealthVerdict, EndpointStatusResult};
+use crate::api::health::survey_until_settled;
+use crate::api::health::{ClusterHealthVerdict, EndpointStatusResult};
 
 /// What node `node` of three says: shard s is led by node s mod 3 + 1.
 fn cluster_view(node: u32, shards: u32) -> ClusterView {

@@ -2,9 +2,9 @@ use crate::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardDetails, ShardView, ShardsView, Unreachable,
     Warning,
 };
+use crate::api::health::{ClusterHealthVerdict, ClusterReport, EndpointStatusResult};
 use crate::exit::Exit;
 use crate::output::CliCommandResult;
-use crate::output::report::{ClusterHealthVerdict, ClusterReport, EndpointStatusResult};
 
 /// The view of `node` in a cluster of three, of which it hears those in `hears`.
 fn cluster_view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
@@ -226,9 +226,11 @@ fn status_ignores_a_leader_known_only_to_followers() {
 fn status_ignores_a_leader_without_a_quorum() {
     let mut lonely = cluster_view(1, Role::Leader, &[]);
     lonely.shards[0].confirmed_ms_ago = Some(10_000);
+    lonely.unready = Some("shard s1 is led here, but no majority confirms it".to_owned());
     let report = report_from_views(vec![Ok(lonely), Err("timeout"), Err("timeout")]);
     assert_eq!((report.verdict, report.can_lose), (ClusterHealthVerdict::Unavailable, 0));
     assert_eq!(report.shards[0].leader, None);
+    assert!(report.headline().starts_with("unavailable: 1/3 nodes up, 0 ready, 0/1 shards led"), "{report:?}");
 }
 
 #[test]
@@ -247,7 +249,7 @@ fn status_shows_a_nodes_own_report() {
     let mut halted = cluster_view(2, Role::Halted, &[1, 3]);
     halted.stopping = true;
     let report = report_from_views(vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Ok(halted), Ok(late)]);
-    let headline = "degraded: 1/3 nodes, 1/1 shards led, 1 replica halted, can lose no more nodes";
+    let headline = "degraded: 3/3 nodes up, 1 ready, 1/1 shards led, 1 replica halted, can lose no more nodes";
     assert_verdict(&report, ClusterHealthVerdict::Degraded, headline);
     assert_eq!(report.nodes[1].state, "stopping");
     assert_eq!(report.nodes[2].state, "not ready: catching up");
@@ -280,7 +282,7 @@ fn status_does_not_count_a_node_that_peers_report_as_catching_up() {
     leader.nodes[2].unready = Some("shard s1 is catching up".to_owned());
     let follower = cluster_view(2, Role::Follower, &[1, 3]);
     let hidden = report_from_views(vec![Ok(leader.clone()), Ok(follower.clone()), Err("no route")]);
-    let headline = "degraded: 2/3 nodes, 1/1 shards led, can lose no more nodes";
+    let headline = "degraded: 3/3 nodes up, 2 ready, 1/1 shards led, can lose no more nodes";
     assert_verdict(&hidden, ClusterHealthVerdict::Degraded, headline);
     assert_eq!(hidden.nodes[2].state, "not ready: shard s1 is catching up; unreachable from here");
     let own = cluster_view(3, Role::Follower, &[1, 2]);

@@ -1,6 +1,6 @@
-//! A node's report on its own health, and the conclusions from all nodes' reports.
+//! A node's report on its own health, and what it knows of the cluster's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,9 +12,8 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
-use super::warnings::{self, ClusterWarning, ClusterWarningInputs};
 use crate::replica::Shard;
-use crate::transport::exchange::NodeHealthReport;
+use crate::transport::exchange::{NodeHazards, NodeHealthReport};
 
 /// How long a refused write indicates full memory, unless memory is freed.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
@@ -22,13 +21,32 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
 const IMPORT_EFFECT_TIME: Duration = Duration::from_secs(3);
 /// For how long evictions during an import are reported.
 const IMPORT_REPORT_TIME: Duration = Duration::from_secs(600);
+/// For how long a snapshot that lacked space is reported, unless another succeeds. One that the log needs is retried.
+const SNAPSHOT_FAILURE_REPORT_TIME: Duration = Duration::from_secs(600);
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UnreadyNodesAndWarnings {
+/// What one node knows of the cluster's health. The server's rules judge it.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterConditions {
     /// The nodes that are not ready, and why. Nodes before release 0.3 do not tell their peers.
     pub unready: BTreeMap<NodeId, String>,
-    /// What an operator should fix, although all nodes may be ready.
-    pub warnings: Vec<ClusterWarning>,
+    /// The members that have reported lately.
+    pub reports: BTreeMap<NodeId, (NodeHealthReport, NodeHazards)>,
+    /// The sets of nodes that host a data shard together.
+    pub hosts: BTreeSet<Vec<NodeId>>,
+    pub is_restoring: bool,
+    /// The last violation that this node's probe saw.
+    pub probe_violation: Option<String>,
+    /// The tables of the replicas here.
+    pub tables: Vec<TableSizes>,
+    /// The size from which a shard refuses new idempotency keys.
+    pub idempotency_bytes_max: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct TableSizes {
+    pub shard: ShardId,
+    pub session_bytes: u64,
+    pub idempotency_bytes: u64,
 }
 
 /// A running import. Keys that are evicted while it lives are reported.
@@ -106,16 +124,36 @@ impl StatusMonitor {
         nodes
     }
 
-    pub(crate) fn warnings(&self) -> Vec<ClusterWarning> {
-        let (table, nodes) = (self.ctx.routing_table(), self.health_of_nodes());
+    pub(super) fn own_hazards(&self) -> NodeHazards {
+        let lacks_space = |shard: &Shard| shard.snapshots().lacked_space_within(SNAPSHOT_FAILURE_REPORT_TIME);
+        NodeHazards {
+            holds_upgrade: self.ctx.directory.is_holding_upgrade(),
+            lacks_snapshot_space: self.replicas.all().iter().any(lacks_space),
+            token_fingerprints: self.ctx.config.token.fingerprints(),
+        }
+    }
+
+    pub(crate) fn conditions(&self, probe_violation: Option<String>, idempotency_bytes_max: u64) -> ClusterConditions {
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let peers = self.ctx.transport().peers().into_iter();
+        let peers = peers.filter_map(|peer| Some((peer.node_id(), self.why_peer_unready(&peer)?)));
+        let hazards = |node| if node == me { self.own_hazards() } else { self.peer_reports.hazards_of(node) };
         let records = table.cluster_map().shards().values().filter(|it| it.group.shard != ShardId::META);
-        let hosts = records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect());
-        warnings::find_warnings(&ClusterWarningInputs {
-            policy: table.cluster_map().eviction_policy(),
-            nodes,
-            hosts: hosts.collect(),
+        let sizes = |shard: &Shard| {
+            let applied = shard.read_applied_state();
+            let (session_bytes, idempotency_bytes) =
+                (applied.state.sessions().bytes(), applied.state.idempotency().bytes());
+            TableSizes { shard: shard.group().shard, session_bytes, idempotency_bytes }
+        };
+        ClusterConditions {
+            unready: peers.chain(self.why_not_ready().map(|why| (me, why))).collect(),
+            reports: self.health_of_nodes().into_iter().map(|(node, health)| (node, (health, hazards(node)))).collect(),
+            hosts: records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect()).collect(),
             is_restoring: table.cluster_map().has_unfinished_restore(),
-        })
+            probe_violation,
+            tables: self.replicas.all().iter().map(sizes).collect(),
+            idempotency_bytes_max,
+        }
     }
 
     /// Whether writes that add data are refused: one just was, or nearly any would be.

@@ -100,7 +100,9 @@ impl StatusMonitor {
             }
             registry.register(name, help, family);
         };
-        family("shard_leads", "1 if this replica is the shard's leader, else 0", &|it| it.is_leader().into());
+        family("shard_leads", "1 if this replica is the shard's leader and a majority confirms that, else 0", &|it| {
+            self.replicas.is_confirmed_leader(it).into()
+        });
         family("shard_term", "The replica's term", &|it| it.leadership().term.number);
         family("shard_applied_index", "Index of the last applied entry", &|it| {
             it.read_applied_state().position.map_or(0, |position| position.index)

@@ -1,4 +1,4 @@
-//! Status, readiness, metrics and alerts. [`StatusMonitor`] owns the peers' latest [`reports`]. All
+//! Status, readiness, metrics and outages. [`StatusMonitor`] owns the peers' latest [`reports`]. All
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
 use std::sync::atomic::AtomicBool;
@@ -22,12 +22,11 @@ use crate::sys::net::PeerAddress;
 use crate::transport::exchange::ClientPorts;
 use crate::transport::peer::PeerHandle;
 
-pub(crate) mod alerts;
 pub mod cache;
 pub mod health;
 pub(crate) mod metrics;
+pub(crate) mod outages;
 pub(crate) mod reports;
-pub mod warnings;
 
 const DISK_FULL_REASON: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
                          directory";
@@ -152,7 +151,7 @@ impl StatusMonitor {
 
     /// Describes the local replicas, including those that cannot be opened.
     pub(crate) fn shard_statuses(&self) -> Vec<LocalShardStatus> {
-        let mut statuses: Vec<_> = self.replicas.all().iter().map(shard_status).collect();
+        let mut statuses: Vec<_> = self.replicas.all().iter().map(|it| self.shard_status(it)).collect();
         let table = self.ctx.routing_table();
         let absent = self.replicas.unopened_shards();
         statuses.extend(absent.iter().map(|shard| {
@@ -180,14 +179,38 @@ impl StatusMonitor {
     /// Returns a shard's leader as the local replica knows it, and the time since last contact.
     pub(crate) fn leader_and_ms_since_contact(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
         let replica = self.replicas.get(shard)?;
-        let leader = replica.leadership().leader?;
-        let node = ReplicaId::node(leader);
-        let age_ms = if leader == replica.replica_id() {
+        let node = self.credible_leader(&replica)?;
+        let age_ms = if node == self.ctx.node_id() {
             replica.ms_since_quorum_ack()
         } else {
             self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago())
         };
         Some((node, age_ms))
+    }
+
+    /// Returns a shard's leader as its replica here knows it, but this node only while a majority confirms that: in
+    /// Raft, a leader without a quorum stays one.
+    fn credible_leader(&self, shard: &Shard) -> Option<NodeId> {
+        let is_credible =
+            |leader: &ReplicaId| *leader != shard.replica_id() || self.replicas.is_confirmed_leader(shard);
+        shard.leadership().leader.filter(is_credible).map(ReplicaId::node)
+    }
+
+    fn shard_status(&self, shard: &Shard) -> LocalShardStatus {
+        let (leader, term) = (self.credible_leader(shard), shard.leadership().term);
+        let content = shard.read_applied_state();
+        LocalShardStatus {
+            shard: shard.group().shard,
+            role: shard.role(),
+            leader,
+            term,
+            voters: shard.voter_sets().concat(),
+            last: shard.log().state().last,
+            applied: content.position,
+            keys: content.state.key_count(),
+            bytes: content.state.bytes(),
+            confirmed_ms_ago: shard.ms_since_quorum_ack(),
+        }
     }
 }
 
@@ -203,22 +226,5 @@ fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardSta
         keys: 0,
         bytes: 0,
         confirmed_ms_ago: None,
-    }
-}
-
-fn shard_status(shard: &Shard) -> LocalShardStatus {
-    let leadership = shard.leadership();
-    let content = shard.read_applied_state();
-    LocalShardStatus {
-        shard: shard.group().shard,
-        role: shard.role(),
-        leader: leadership.leader.map(ReplicaId::node),
-        term: leadership.term,
-        voters: shard.voter_sets().concat(),
-        last: shard.log().state().last,
-        applied: content.position,
-        keys: content.state.key_count(),
-        bytes: content.state.bytes(),
-        confirmed_ms_ago: shard.ms_since_quorum_ack(),
     }
 }

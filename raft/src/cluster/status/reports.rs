@@ -15,7 +15,7 @@ use crate::cluster::placement::policy::NodeHealthAndShardSizes;
 use crate::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
 use crate::node::{BUILD_VERSION, elapsed_ms, is_age_within};
 use crate::replica::Shard;
-use crate::transport::exchange::{NodeHealthReport, PeerStatusMessage, ReplicaReport};
+use crate::transport::exchange::{NodeHazards, NodeHealthReport, PeerStatusMessage, ReplicaReport};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::ConnectionRefusal;
 
@@ -34,6 +34,7 @@ struct ReceivedPeerReport {
     disk_total_bytes: u64,
     replicas: Vec<ReplicaReport>,
     health: Option<NodeHealthReport>,
+    hazards: Option<NodeHazards>,
     /// From the last report that had one.
     redis_address: Option<String>,
 }
@@ -45,8 +46,15 @@ impl PeerReports {
         let mut latest = self.latest.lock();
         let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
         let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
-        let report =
-            ReceivedPeerReport { received_at, disk_free_bytes, disk_total_bytes, replicas, health, redis_address };
+        let report = ReceivedPeerReport {
+            received_at,
+            disk_free_bytes,
+            disk_total_bytes,
+            replicas,
+            health,
+            hazards: exchange.hazards.clone(),
+            redis_address,
+        };
         latest.insert(node, report);
         // Nodes that have left the cluster are silent: they go first.
         while limits::NODES_MAX < latest.len() {
@@ -60,6 +68,11 @@ impl PeerReports {
         let latest = self.latest.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
         fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect()
+    }
+
+    /// Returns the hazards that a peer last reported: none, if its release is before 0.4.
+    pub(super) fn hazards_of(&self, node: NodeId) -> NodeHazards {
+        self.latest.lock().get(&node).and_then(|report| report.hazards.clone()).unwrap_or_default()
     }
 
     /// Returns the peer that has most recently reported leading a group.
@@ -87,6 +100,7 @@ impl StatusMonitor {
             eligibility: self.leaders.own_eligibility(),
             transfers: self.leaders.transfers_to_report(),
             health: Some(self.own_health()),
+            hazards: Some(self.own_hazards()),
             ..self.ctx.directory.build_status_exchange()
         }
     }

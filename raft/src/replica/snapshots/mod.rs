@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::Snapshot;
@@ -45,6 +46,7 @@ use crate::snapshot::{
     self, DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
     SnapshotWriter,
 };
+use crate::sys::disk::is_disk_full;
 use crate::wal::GroupLog;
 
 pub mod compaction;
@@ -72,6 +74,8 @@ pub(crate) struct ShardSnapshots {
     mutant_previous_state: Arc<Mutex<Option<ShardStateMachine>>>,
     /// Held while saving or removing snapshots, so that neither acts on an outdated view.
     write_lock: Arc<tokio::sync::Mutex<()>>,
+    /// When the last save failed, if it failed for lack of disk space.
+    lacked_space_at: Arc<Mutex<Option<Instant>>>,
     pub(crate) metrics: Arc<SnapshotMetrics>,
 }
 
@@ -104,6 +108,7 @@ impl ShardSnapshots {
             verified: Arc::default(),
             mutant_previous_state: Arc::default(),
             write_lock: Arc::default(),
+            lacked_space_at: Arc::default(),
             metrics: Arc::default(),
         }
     }
@@ -120,9 +125,16 @@ impl ShardSnapshots {
     ///
     /// On error, the earlier snapshots are unchanged.
     pub(crate) async fn save(&self, content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
-        self.write_and_prune(content).await.inspect_err(|_| {
-            self.metrics.failed.inc();
-        })
+        let saved = self.write_and_prune(content).await;
+        self.metrics.failed.inc_by(saved.is_err().into());
+        let lacks_space = matches!(&saved, Err(SnapshotError::Io(error)) if is_disk_full(error));
+        *self.lacked_space_at.lock() = lacks_space.then(Instant::now);
+        saved
+    }
+
+    /// Whether the last save failed for lack of disk space, at most `age_max` ago.
+    pub(crate) fn lacked_space_within(&self, age_max: Duration) -> bool {
+        self.lacked_space_at.lock().is_some_and(|at| at.elapsed() < age_max)
     }
 
     async fn write_and_prune(&self, mut content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {

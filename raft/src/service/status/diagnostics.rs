@@ -5,7 +5,7 @@ use std::time::Duration;
 use steadfast_codec::types::{LogTime, NodeId};
 
 use super::Status;
-use crate::cluster::status::alerts::{suggested_timers_ms, timers_too_short_for};
+use crate::replica::RaftTimers;
 use crate::transport::peer::PeerHandle;
 
 #[derive(Clone, Debug)]
@@ -53,6 +53,40 @@ impl Status<'_> {
             round_trips: ctx.transport().peers().into_iter().filter_map(round_trip).collect(),
             last_backup_at: ctx.routing_table().cluster_map().last_backup_at(),
             holds_upgrade: ctx.directory.is_holding_upgrade(),
+        }
+    }
+}
+
+/// Whether a round trip takes most of the reply timeout, which must also cover a disk sync.
+fn timers_too_short_for(timers: RaftTimers, round_trip: Duration) -> bool {
+    3 * timers.reply_timeout() < 5 * round_trip
+}
+
+/// Returns settings that are long enough, in milliseconds: the heartbeat, and the bounds of elections.
+fn suggested_timers_ms(round_trip: Duration) -> [u128; 3] {
+    let ms = round_trip.as_millis() + 1;
+    [ms, 5 * ms, 8 * ms]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::NodeTuning;
+
+    #[test]
+    fn timers_are_too_short_once_a_round_trip_nears_the_timeout() {
+        let is_too_short = |ms| timers_too_short_for(NodeTuning::default().timers(), Duration::from_millis(ms));
+        assert_eq!([1, 120, 121, 400].map(is_too_short), [false, false, true, true]);
+    }
+
+    #[test]
+    fn suggested_timers_are_long_enough_for_the_round_trip() {
+        for us in [120_001, 150_000, 999_999] {
+            let round_trip = Duration::from_micros(us);
+            let [heartbeat, election_min, election_max] =
+                suggested_timers_ms(round_trip).map(|ms| Duration::from_millis(ms.try_into().expect("a short time")));
+            let timers = RaftTimers { heartbeat, election_min, election_max };
+            assert!(!timers_too_short_for(timers, round_trip), "{timers:?}");
         }
     }
 }

@@ -17,7 +17,7 @@ use super::{Node, NodeInner};
 use crate::cluster::status::cache::{
     EvictedExpiredCounts, KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric,
 };
-use crate::cluster::status::health::{RunningImportGuard, UnreadyNodesAndWarnings};
+use crate::cluster::status::health::{ClusterConditions, RunningImportGuard};
 use crate::cluster::status::metrics::TwoMetricLabels;
 use crate::node::api::{ClientRoutingTable, LocalClusterStatus, NodeReport, RedisNode, ShardReport, ShardRoute};
 use crate::replica::Shard;
@@ -98,14 +98,10 @@ impl Status<'_> {
         self.inner.monitor.shard_reports()
     }
 
-    /// Returns what is wrong in the cluster, without asking anyone.
-    pub fn cluster_problems(self) -> UnreadyNodesAndWarnings {
-        let monitor = &self.inner.monitor;
-        let peers = monitor.ctx.transport().peers().into_iter();
-        let peers = peers.filter_map(|peer| Some((peer.node_id(), monitor.why_peer_unready(&peer)?)));
-        let own = monitor.why_not_ready().map(|why| (monitor.ctx.node_id(), why));
-        let warnings = self.probe_warning().into_iter().chain(monitor.warnings()).collect();
-        UnreadyNodesAndWarnings { unready: peers.chain(own).collect(), warnings }
+    /// Returns what this node knows of the cluster's health, without asking anyone.
+    pub fn conditions(self) -> ClusterConditions {
+        let probe_violation = self.probe_stats().and_then(|stats| stats.last_violation);
+        self.inner.monitor.conditions(probe_violation, self.node.idempotency_bytes_per_shard())
     }
 
     /// Returns the latest changes of leader that the replicas here have seen, oldest first.

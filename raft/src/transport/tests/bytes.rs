@@ -8,7 +8,8 @@ use steadfast_codec::{Decode, Encode};
 use super::super::boots::{BootChainLookupResult, BootNumberAndNonce};
 use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
 use super::super::exchange::{
-    ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHealthReport, ReplicaReport,
+    ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHazards, NodeHealthReport,
+    ReplicaReport,
 };
 use super::super::frame::PeerFrame;
 use super::*;
@@ -206,6 +207,7 @@ fn status_exchange_matches_golden_bytes() {
             age_ms: 9,
         }],
         health: None,
+        hazards: None,
     };
     let expected = [
         "03",
@@ -264,6 +266,19 @@ fn health_is_appended_to_an_exchange_in_the_next_format_version() {
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
     let mut mislabelled = exchange.encode().to_vec();
     mislabelled[0] = 3;
+    PeerStatusMessage::decode(mislabelled.into()).unwrap_err();
+}
+
+#[test]
+fn hazards_are_appended_to_an_exchange_in_version_5() {
+    let without = PeerStatusMessage { health: Some(NodeHealthReport::default()), ..PeerStatusMessage::default() };
+    let hazards = NodeHazards { holds_upgrade: true, lacks_snapshot_space: false, token_fingerprints: vec![7] };
+    let exchange = PeerStatusMessage { hazards: Some(hazards), ..without.clone() };
+    let expected = ["05", &to_hex(&without.encode()[1..]), "01", "00", "00000001", "0000000000000007"];
+    assert_eq!(to_hex(&exchange.encode()), expected.concat());
+    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
+    let mut mislabelled = exchange.encode().to_vec();
+    mislabelled[0] = 4;
     PeerStatusMessage::decode(mislabelled.into()).unwrap_err();
 }
 

@@ -27,6 +27,8 @@ function advice(tone, { what, next }) {
 function render(status) {
   const { headline, can_lose: canLose, nodes, shards, problems, notices, node } = status.data;
   const { tone } = verdictOf(status);
+  // As in the headline, a node that is still joining does not count.
+  const joined = nodes.filter((it) => it.phase !== "joining");
   const outOf = (items, isFine) => [count(items.filter(isFine).length), h("small", ` of ${items.length}`)];
   return [
     h(
@@ -42,7 +44,7 @@ function render(status) {
       ),
       facts([
         ["Can lose", [count(canLose), h("small", canLose === 1 ? " node" : " nodes")]],
-        ["Nodes up", outOf(nodes, (it) => it.up)],
+        ["Nodes up", outOf(joined, (it) => it.up)],
         ["Shards led", outOf(shards, (it) => it.leader !== null)],
         ["Keys", count(sum(shards, "keys"))],
         ["Data", size(sum(shards, "bytes"))],

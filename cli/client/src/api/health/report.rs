@@ -18,28 +18,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::membership::{describe_operation_state, describe_remaining_work};
 use crate::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardView, ShardsView, Warning,
 };
 use crate::api::membership::{Kind, Operation, State};
 
 /// How long a node must be unreachable to be reported: a starting node is dialled within two seconds.
-pub(crate) const UNREACHABLE_MS_MIN: u64 = 5_000;
+pub(super) const UNREACHABLE_MS_MIN: u64 = 5_000;
 /// Warn when a certificate expires within this many days.
-const CERTIFICATE_DAYS_MIN: u64 = 30;
+pub(super) const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// Maximum age of a leader's quorum confirmation: many heartbeats.
 const CONFIRMED_MS_MAX: u64 = 3_000;
 
 /// An endpoint's view, or why it gave none.
 #[derive(Clone, Debug)]
 pub struct EndpointStatusResult {
+    /// Where the node was asked.
     pub endpoint: String,
+    /// The view, or the error.
     pub view: Result<ClusterView, String>,
 }
 
 /// The cluster's status.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ClusterReport {
     /// The verdict in one word.
     pub verdict: ClusterHealthVerdict,
@@ -65,7 +66,7 @@ pub struct ClusterReport {
 }
 
 /// How the cluster is, in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterHealthVerdict {
     /// Every node is up and ready, and every shard is led.
@@ -79,11 +80,14 @@ pub enum ClusterHealthVerdict {
     /// The nodes that answered belong to different clusters.
     Mixed,
     /// No node answered.
+    #[default]
     Unreachable,
 }
 
+/// A node, by its own view and those of its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct NodeSummary {
+    /// Its id.
     pub id: u32,
     /// Whether it answered, or was heard of just now.
     pub up: bool,
@@ -107,8 +111,10 @@ pub struct NodeSummary {
     pub certificate_days: Option<u64>,
 }
 
+/// A shard, by the views of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ShardSummary {
+    /// Its id.
     pub id: u32,
     /// The node that leads it, confirmed by a majority just now.
     pub leader: Option<u32>,
@@ -133,36 +139,35 @@ pub struct ShardSummary {
 /// A replica, as it reports itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ReplicaSummary {
+    /// Its role.
     pub role: Role,
     /// The leader, as it knows it.
     pub leader: Option<u32>,
     /// Its term: `term.node`.
     pub term: String,
+    /// The index of its last log entry.
     pub last_index: Option<u64>,
+    /// The index of its last applied entry.
     pub applied_index: Option<u64>,
     /// Milliseconds since a majority last confirmed it, where it leads.
     pub confirmed_ms_ago: Option<u64>,
+    /// Its keys.
     pub keys: u64,
+    /// Its data size in bytes.
     pub bytes: u64,
 }
 
+/// An endpoint that gave no view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct UnresponsiveEndpoint {
+    /// Its address.
     pub endpoint: String,
+    /// The error.
     pub why: String,
 }
 
-/// What a cluster can be waited to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub enum ClusterWaitGoal {
-    /// Every node is up and ready, and every shard has a leader
-    Healthy,
-    /// Every shard has a leader
-    Leader,
-}
-
 impl ClusterReport {
+    /// Merges the views of the nodes that responded.
     pub fn from_endpoint_reports(witnesses: Vec<EndpointStatusResult>) -> Self {
         Self::from_status_and_peer_reports(witnesses, &[])
     }
@@ -210,85 +215,6 @@ impl ClusterReport {
     /// Adds the reasons and progress of recent operations, given oldest first.
     pub fn add_operation_notices(&mut self, operations: &[Operation]) {
         self.notices = collect_notices(&self.nodes, self.paused, operations);
-    }
-
-    pub(super) fn is_memory_full(&self) -> bool {
-        self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL)
-    }
-
-    pub fn headline(&self) -> String {
-        let joined = || self.nodes.iter().filter(|node| node.phase != NodeState::Joining);
-        let well = joined().filter(|node| node.well).count();
-        let led = self.shards.iter().filter(|shard| shard.leader.is_some()).count();
-        let replicas = self.shards.iter().flat_map(|shard| shard.replicas.values());
-        let halted = match replicas.filter(|replica| replica.role == Role::Halted).count() {
-            0 => String::new(),
-            1 => ", 1 replica halted".to_owned(),
-            many => format!(", {many} replicas halted"),
-        };
-        let (nodes, shards) = (joined().count(), self.shards.len());
-        let counts = format!("{well}/{nodes} nodes, {led}/{shards} shards led");
-        let is_single = self.shards.iter().all(|shard| shard.voters.len() == 1);
-        let lose = match self.can_lose {
-            0 if is_single => "can lose no node: the data has only one copy".to_owned(),
-            0 => "can lose no more nodes".to_owned(),
-            1 => "can lose 1 more node".to_owned(),
-            many => format!("can lose {many} more nodes"),
-        };
-        let full = if self.is_memory_full() { "; memory is full" } else { "" };
-        match self.verdict {
-            ClusterHealthVerdict::Healthy => format!("healthy: {counts}, {lose}{full}"),
-            ClusterHealthVerdict::Degraded => format!("degraded: {counts}{halted}, {lose}{full}"),
-            ClusterHealthVerdict::Unavailable => {
-                format!("unavailable: {counts}; a shard without a leader serves no keys")
-            }
-            ClusterHealthVerdict::NotFounded => {
-                // Scripts match on the words before the colon.
-                "not founded: the nodes that responded belong to no cluster yet; run \
-                                    `steadfast cluster init --node PEER_HOST:PORT ...`"
-                    .to_owned()
-            }
-            ClusterHealthVerdict::Mixed => "mixed: the endpoints belong to different clusters; choose one \
-                               cluster with --endpoint"
-                .to_owned(),
-            ClusterHealthVerdict::Unreachable => {
-                "unreachable: no endpoint responded; set one with --endpoint http://HOST:PORT".to_owned()
-            }
-        }
-    }
-
-    pub fn meets_goal(&self, goal: ClusterWaitGoal) -> bool {
-        match goal {
-            ClusterWaitGoal::Healthy => self.verdict == ClusterHealthVerdict::Healthy,
-            ClusterWaitGoal::Leader => {
-                matches!(self.verdict, ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded)
-            }
-        }
-    }
-
-    pub fn unmet_conditions(&self, goal: ClusterWaitGoal) -> Vec<String> {
-        if !matches!(
-            self.verdict,
-            ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded | ClusterHealthVerdict::Unavailable
-        ) {
-            return vec![self.headline()];
-        }
-        let unled = self.shards.iter().filter(|shard| shard.leader.is_none());
-        let mut missing: Vec<_> = unled.map(|shard| format!("shard s{} has no leader", shard.id)).collect();
-        if self.shards.is_empty() {
-            missing.push("no responding node has a replica of any shard".to_owned());
-        }
-        if goal == ClusterWaitGoal::Healthy {
-            let unwell = self.nodes.iter().filter(|node| !node.well);
-            missing.extend(unwell.map(|node| format!("node n{} is {}", node.id, node.state)));
-            let halted = self.shards.iter().flat_map(|shard| {
-                let halted = |(_, replica): &(&u32, &ReplicaSummary)| replica.role == Role::Halted;
-                let named = |(node, _)| format!("the replica of shard s{} on n{node} halted", shard.id);
-                shard.replicas.iter().filter(halted).map(named)
-            });
-            missing.extend(halted);
-        }
-        missing
     }
 }
 
@@ -510,9 +436,18 @@ fn term_number(term: &str) -> u64 {
     term.split('.').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
+pub(super) fn format_shards(shards: &[&ShardSummary]) -> String {
+    const NAMED_MAX: usize = 8;
+    if NAMED_MAX < shards.len() {
+        return format!("{} shards", shards.len());
+    }
+    shards.iter().map(|shard| format!("s{}", shard.id)).collect::<Vec<_>>().join(" ")
+}
+
 /// A running operation or a standing setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct OngoingOperationNotice {
+    /// What is running or in effect.
     pub what: String,
     /// What to type next.
     pub next: String,
@@ -523,8 +458,8 @@ pub struct OngoingOperationNotice {
 /// Returns all notices. `operations`, oldest first, supplies reasons and progress.
 fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]) -> Vec<OngoingOperationNotice> {
     let running = operations.iter().filter(|it| it.state == State::Running);
-    let is_told = |node: &&NodeSummary| running.clone().any(|it| operation_involves_node(it, node));
-    let untold = nodes.iter().filter(|node| !is_told(node)).filter_map(|node| {
+    let is_told = |id: u32| running.clone().any(|it| [it.node, it.replaces].contains(&Some(id)));
+    let untold = nodes.iter().filter(|node| !is_told(node.id)).filter_map(|node| {
         let id = node.id;
         let history = || "steadfast cluster history".to_owned();
         match node.phase {
@@ -546,10 +481,10 @@ fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]
 }
 
 fn running_operation_notice(operation: &Operation) -> OngoingOperationNotice {
-    let left = describe_remaining_work(operation).map(|left| format!(", {left} to go")).unwrap_or_default();
+    let left = operation.describe_remaining_work().map(|left| format!(", {left} to go")).unwrap_or_default();
     let waits = operation.waits_for.as_ref().map(|why| format!("; it waits: {why}"));
     let (why, waits) = (format_reason_suffix(Some(operation)), waits.unwrap_or_default());
-    let what = format!("{}{why}{left}{waits}", describe_operation_state(operation));
+    let what = format!("{}{why}{left}{waits}", operation.describe_state());
     match (operation.kind, operation.node) {
         (Kind::Drain, Some(node)) => notice_with_undo_command(what, undrain_command_line(node)),
         _ => notice_with_follow_command(what, format!("steadfast cluster history {} --wait", operation.id)),
@@ -562,10 +497,6 @@ fn notice_with_undo_command(what: String, next: String) -> OngoingOperationNotic
 
 fn notice_with_follow_command(what: String, next: String) -> OngoingOperationNotice {
     OngoingOperationNotice { what, next, undoes: false }
-}
-
-fn operation_involves_node(operation: &Operation, node: &NodeSummary) -> bool {
-    [operation.node, operation.replaces].contains(&Some(node.id))
 }
 
 fn format_reason_suffix(operation: Option<&Operation>) -> String {

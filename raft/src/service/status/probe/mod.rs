@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::history::{ClockReading, ProbeHistory, ProbeOperation};
 use super::Status;
-use crate::cluster::status::warnings::ClusterWarning;
 use crate::latency::LatencyHistogram;
 use crate::node::api::ReadConsistency;
 use crate::sys::runtime;
@@ -72,13 +71,6 @@ impl Status<'_> {
     /// `None`: the probe is off.
     pub fn probe_stats(self) -> Option<ProbeStats> {
         self.inner.probe.origin.get().map(|_| self.inner.probe.stats.lock().clone())
-    }
-
-    pub(super) fn probe_warning(self) -> Option<ClusterWarning> {
-        let (violation, node) = (self.inner.probe.stats.lock().last_violation.clone()?, self.inner.ctx.node_id());
-        let message = format!("the probe of {node} saw a stale read or a lost write: {violation}");
-        let advice = "check that the disks honour fsync with `steadfast doctor`, and report it with `--bundle`".into();
-        Some(ClusterWarning { code: "probe-violation", nodes: vec![node], message, advice })
     }
 
     async fn run_probe_round(self, round: usize) {
