@@ -9,17 +9,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
-use steadfast_codec::{Decode, Encode};
-use tokio::time::{Instant, sleep, timeout};
+use steadfast_codec::types::{LogPosition, NodeId, ReleaseVersion, ReplicaId};
+use tokio::time::{Instant, sleep};
 
 use super::Shard;
 use crate::snapshot::SnapshotError;
 use crate::transport::PeerTransport;
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::call::PeerCall;
+use crate::transport::frame::PeerRequestKind;
 
-const VERSION: u8 = 1;
+pub(crate) const STATE_HASH: PeerCall<LogPosition, Option<u128>> =
+    PeerCall::new(PeerRequestKind::StateHash).since(ReleaseVersion::V0_3).request_version(1);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long peers may take to reach an entry and to hash their states.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -76,15 +77,13 @@ impl Shard {
     }
 
     async fn ask_for_hash(&self, transport: &PeerTransport, node: NodeId, position: LogPosition) -> Option<u128> {
-        let asked =
-            transport.peer(node)?.request(PeerRequestKind::StateHash, self.group(), (VERSION, position).to_bytes());
-        let response = timeout(self.inner.timers.election_max, asked.ok()?).await.ok()?.ok()?;
-        Option::from_bytes(response).ok()?
+        let call = STATE_HASH.timeout(self.inner.timers.election_max);
+        transport.peer(node)?.call(call, self.group(), &position).await.ok()?
     }
 
-    pub(crate) fn handle_hash_request(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let position = LogPosition::from_versioned(body, VERSION, "a request for a hash")?;
-        Ok(self.inner.replica.hashes.get(position).to_bytes())
+    /// Returns the hash of this replica's state after the entry at `position`, if it has one.
+    pub(crate) fn state_hash_at(&self, position: LogPosition) -> Option<u128> {
+        self.inner.replica.hashes.get(position)
     }
 
     /// Applies an entry here alone, as a bug or a flipped bit might.

@@ -25,21 +25,22 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use smallvec::{SmallVec, smallvec};
+use steadfast_codec::layout;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReplicaId, Vote};
-use steadfast_codec::{ByteSink, Decode, DecodeError, Encode, layout};
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
 use crate::mutant::Mutant;
 use crate::replica::read::confirm::QuorumCheck;
 use crate::replica::read::linearizable::ReadBatch;
+use crate::transport::call::{PeerCall, PeerCallError, PendingCall};
 use crate::transport::frame::PeerRequestKind;
-use crate::transport::link::{PeerResponseError, PendingPeerResponse};
+
+pub(crate) const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
+    PeerCall::new(PeerRequestKind::ConfirmLeadership).version(1);
 
 /// Longest time that an unfinished round holds the next one up.
 const ROUND_BLOCK_MAX: Duration = Duration::from_millis(10);
@@ -47,11 +48,9 @@ const ROUND_BLOCK_MAX: Duration = Duration::from_millis(10);
 const HEDGE_DELAY: Duration = Duration::from_millis(3);
 const FASTEST_PEER_PERIOD: Duration = Duration::from_millis(50);
 
-const VERSION: u8 = 1;
-
 /// The part of a confirmation frame for one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct VoteConfirmRequest {
+pub(crate) struct VoteConfirmRequest {
     group: GroupId,
     to: ReplicaId,
     /// The term that the asking replica leads in.
@@ -97,14 +96,14 @@ struct ReadConfirmRound {
     needs_fallback: Vec<ReadBatch>,
     /// Requests not sent yet.
     unsent: Vec<(NodeId, VoteConfirmRequests)>,
-    unanswered: Vec<(VoteConfirmRequests, PendingPeerResponse)>,
+    unanswered: Vec<(VoteConfirmRequests, PendingCall<VoteConfirmRequests, Vec<bool>>)>,
     /// The peer that confirmed last.
     confirmed_by: Option<NodeId>,
     deadline: Instant,
 }
 
 /// What one peer is asked.
-type VoteConfirmRequests = SmallVec<[VoteConfirmRequest; 2]>;
+type VoteConfirmRequests = Vec<VoteConfirmRequest>;
 
 impl ReadConfirmRound {
     fn new(router: &RequestRouter, taken: Vec<ReadBatch>) -> Self {
@@ -122,7 +121,7 @@ impl ReadConfirmRound {
                 let question = VoteConfirmRequest { group, to, term };
                 match round.unsent.iter_mut().find(|(node, _)| *node == to.node()) {
                     Some((_, questions)) => questions.push(question),
-                    None => round.unsent.push((to.node(), smallvec![question])),
+                    None => round.unsent.push((to.node(), vec![question])),
                 }
             }
             round.undecided.push((taken, quorum_check));
@@ -151,9 +150,8 @@ impl ReadConfirmRound {
 
     fn send_requests(&mut self, router: &RequestRouter, to: impl Fn(NodeId) -> bool) {
         for (node, questions) in self.unsent.extract_if(.., |(node, _)| to(*node)) {
-            let asked = router.ctx.transport().peer(node).and_then(|peer| {
-                peer.request(PeerRequestKind::Confirm, GroupId::default(), encode_confirm_request(&questions)).ok()
-            });
+            let peer = router.ctx.transport().peer(node);
+            let asked = peer.map(|peer| peer.call(CONFIRM_LEADERSHIP, GroupId::default(), &questions));
             // Who cannot be asked says nothing.
             self.unanswered.extend(asked.map(|waiting| (questions, waiting)));
         }
@@ -169,16 +167,14 @@ impl ReadConfirmRound {
             let Ok((questions, response)) = timeout_at(until, poll_fn(|cx| self.poll_response(cx))).await else {
                 return;
             };
-            match response.map(|body| decode_confirm_response(body, questions.len())) {
-                Ok(Ok(votes)) => self.record_confirmations(&questions, &votes),
-                Ok(Err(error)) => tracing::error!(%error, "a confirmation cannot be read"),
-                // It says nothing.
-                Err(PeerResponseError::Lost { .. } | PeerResponseError::Refused(_)) => {}
+            // A peer that has not answered says nothing.
+            if let Ok(answers) = response {
+                self.record_confirmations(&questions, &answers);
             }
         }
     }
 
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<(VoteConfirmRequests, Result<Bytes, PeerResponseError>)> {
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<(VoteConfirmRequests, Result<Vec<bool>, PeerCallError>)> {
         for at in 0..self.unanswered.len() {
             if let Poll::Ready(response) = self.unanswered[at].1.poll_unpin(cx) {
                 return Poll::Ready((self.unanswered.remove(at).0, response));
@@ -187,8 +183,11 @@ impl ReadConfirmRound {
         Poll::Pending
     }
 
-    fn record_confirmations(&mut self, questions: &[VoteConfirmRequest], confirmed: &[bool]) {
-        for (question, _) in questions.iter().zip(confirmed).filter(|(_, confirmed)| **confirmed) {
+    fn record_confirmations(&mut self, questions: &[VoteConfirmRequest], answers: &[bool]) {
+        let Some(confirmed) = confirmed_questions(questions, answers) else {
+            return tracing::error!("a confirmation has {} answers to {} questions", answers.len(), questions.len());
+        };
+        for question in confirmed {
             let group = self.undecided.iter_mut().find(|(taken, _)| taken.shard().group() == question.group);
             if let Some((_, quorum_check)) = group {
                 quorum_check.add_confirmation(question.to);
@@ -219,44 +218,29 @@ impl ReadConfirmRound {
 
 impl RequestRouter {
     /// Replies to a leader whether this node has voted for anyone above it.
-    pub(crate) fn handle_leadership_confirm_rpc(&self, body: Bytes) -> Result<Bytes, DecodeError> {
-        let questions = decode_confirm_request(body)?;
-        let mut response = BytesMut::with_capacity(3 + questions.len());
-        VERSION.put(&mut response);
-        response.put_len16(questions.len());
-        for VoteConfirmRequest { group, to, term } in questions {
+    pub(crate) fn confirm_leadership(&self, questions: &[VoteConfirmRequest]) -> Vec<bool> {
+        let confirms = |&VoteConfirmRequest { group, to, term }| {
             let vote = Vote { term, committed: true };
-            let confirms =
-                self.replicas.get_by_group(group).is_some_and(|shard| shard.has_seen_no_higher_vote(to, vote));
-            confirms.put(&mut response);
-        }
-        Ok(response.freeze())
+            self.replicas.get_by_group(group).is_some_and(|shard| shard.has_seen_no_higher_vote(to, vote))
+        };
+        questions.iter().map(confirms).collect()
     }
 }
 
 layout!(struct VoteConfirmRequest { group, to, term });
 
-fn encode_confirm_request(questions: &[VoteConfirmRequest]) -> Bytes {
-    let mut body = BytesMut::with_capacity(3 + 32 * questions.len());
-    VERSION.put(&mut body);
-    body.put_list16(questions.iter());
-    body.freeze()
-}
-
-fn decode_confirm_request(body: Bytes) -> Result<Vec<VoteConfirmRequest>, DecodeError> {
-    Vec::from_versioned(body, VERSION, "a confirmation")
-}
-
-fn decode_confirm_response(body: Bytes, asked: usize) -> Result<Vec<bool>, DecodeError> {
-    let responses = Vec::from_versioned(body, VERSION, "a confirmation")?;
-    if responses.len() != asked {
-        return Err(DecodeError::Invalid(format!("{} answers to {asked} questions", responses.len())));
-    }
-    Ok(responses)
+/// Returns the questions that a peer has confirmed. `None`: its answers are not those to these questions.
+fn confirmed_questions<'a>(
+    questions: &'a [VoteConfirmRequest],
+    answers: &'a [bool],
+) -> Option<impl Iterator<Item = &'a VoteConfirmRequest>> {
+    let confirmed = questions.iter().zip(answers).filter_map(|(question, answer)| answer.then_some(question));
+    (answers.len() == questions.len()).then_some(confirmed)
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use steadfast_codec::types::ShardId;
 
     use super::*;
@@ -269,22 +253,22 @@ mod tests {
             to: ReplicaId::new(NodeId(1), 1),
             term: LeaderTerm { number: 5, leader },
         };
-        let bytes = encode_confirm_request(&[question]);
+        let bytes = CONFIRM_LEADERSHIP.encode_request(&vec![question]);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let expected = ["01", "0001", "0000000300000001", "0000000100000001", "0000000000000005", "0000000200000001"];
         assert_eq!(hex, expected.concat());
-        assert_eq!(decode_confirm_request(bytes.clone()), Ok(vec![question]));
+        assert_eq!(CONFIRM_LEADERSHIP.decode_request(bytes.clone()), Ok(vec![question]));
         for len in 0..bytes.len() {
-            assert!(decode_confirm_request(bytes.slice(..len)).is_err(), "cut at {len}");
+            assert!(CONFIRM_LEADERSHIP.decode_request(bytes.slice(..len)).is_err(), "cut at {len}");
         }
     }
 
     #[test]
     fn confirm_response_of_the_wrong_length_is_rejected() {
-        let response = Bytes::from_static(&[1, 0, 2, 1, 0]);
-        assert_eq!(decode_confirm_response(response.clone(), 2), Ok(vec![true, false]));
-        for asked in [0, 1, 3] {
-            assert!(decode_confirm_response(response.clone(), asked).is_err());
-        }
+        let answers = CONFIRM_LEADERSHIP.decode_response(Bytes::from_static(&[1, 0, 2, 1, 0])).unwrap();
+        assert_eq!(answers, [true, false]);
+        let question = VoteConfirmRequest { group: GroupId::default(), to: ReplicaId(1), term: LeaderTerm::default() };
+        let confirmed = |asked| confirmed_questions(&vec![question; asked], &answers).map(Iterator::count);
+        assert_eq!([0, 1, 2, 3].map(confirmed), [None, None, Some(1), None]);
     }
 }

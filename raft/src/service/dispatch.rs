@@ -8,13 +8,35 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
 
 use super::NodeInner;
-use super::keys::cursors::handle_cursor_lookup;
-use super::status::inspect::InspectionTopic;
-use crate::cluster::membership::upgrade::check_release;
-use crate::replica::{Shard, network};
+use super::commands::scripts::SCRIPT_CACHE;
+use super::events::pubsub::notifications::NOTIFY_FLAGS;
+use super::events::pubsub::parts::PUBLISH;
+use super::events::pubsub::survey::PUBSUB_QUERY;
+use super::events::watch::remote::SHARD_EVENTS;
+use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
+use super::keys::views::VIEW;
+use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
+use super::status::probe::PROBE_HISTORY;
+use crate::cluster::membership::upgrade::{PIN_RELEASE, check_release};
+use crate::node::leaders::transfer::OPERATOR_TRANSFER;
+use crate::node::replicas::memory::MEMORY_BUDGET;
+use crate::replica::Shard;
+use crate::replica::network::serve::serve_raft;
+use crate::replica::read::read_index::READ_INDEX;
+use crate::replica::rpc::messages::{
+    APPEND, PRE_VOTE, SNAPSHOT_BEGIN, SNAPSHOT_CHUNK, SNAPSHOT_FINISH, TRANSFER_LEADER, VOTE,
+};
+use crate::replica::scrub::STATE_HASH;
+use crate::replica::snapshots::fetch::{FETCH_CHUNK, FETCH_MANIFEST};
+use crate::routing::confirm::CONFIRM_LEADERSHIP;
+use crate::transport::bootstrap::{CLAIM, INIT_META_SHARD, UNCLAIM};
+use crate::transport::call::RawBody;
 use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use crate::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
 use crate::transport::{IncomingPeerRequest, TransportCallbacks};
+use crate::wal::WalReservation;
+
+type PeerResponse = BoxFuture<'static, Result<Bytes, PeerRequestRefusal>>;
 
 /// Returns the transport's callbacks. They hold the node weakly, because it owns the transport.
 pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks {
@@ -48,98 +70,96 @@ pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks 
                 inner.leaders.notify_shards_of_lost_leader(node);
             }
         }),
-        handle: Arc::new(move |incoming| {
-            let Some(inner) = handle.upgrade() else {
-                return Box::pin(ready(Err(PeerRequestRefusal::new(
-                    PeerRefusalReason::NotNow,
-                    "this node is stopping",
-                ))));
-            };
-            inner.handle_peer_frame(incoming)
+        handle: Arc::new(move |incoming| match handle.upgrade() {
+            Some(inner) => inner.handle_peer_frame(incoming),
+            None => refuse(Reason::NotNow, "this node is stopping"),
         }),
     }
 }
 
+fn refuse(reason: Reason, text: &str) -> PeerResponse {
+    Box::pin(ready(Err(PeerRequestRefusal::new(reason, text))))
+}
+
 impl NodeInner {
     /// Boxes a future per kind: a common one would be as large as the largest, for every frame.
-    fn handle_peer_frame(
-        self: Arc<Self>,
-        incoming: IncomingPeerRequest,
-    ) -> BoxFuture<'static, Result<Bytes, PeerRequestRefusal>> {
+    fn handle_peer_frame(self: Arc<Self>, incoming: IncomingPeerRequest) -> PeerResponse {
         let IncomingPeerRequest { from, kind, group, body, offloader } = incoming;
+        let (replica, bytes) = (|| self.replica_or_refuse(group), body.len() as u64);
         match kind {
-            PeerRequestKind::Append => Box::pin(async move { self.handle_append(group, body).await }),
-            PeerRequestKind::Vote | PeerRequestKind::PreVote | PeerRequestKind::TransferLeader => {
-                Box::pin(async move {
-                    let shard = self.replica_or_refuse(group)?;
-                    shard.check_restart_guard()?;
-                    if kind == PeerRequestKind::TransferLeader {
-                        self.note_transfer(group, from);
-                    }
-                    network::handle_election_rpc(shard.raft(), kind, body).await
-                })
+            Kind::Append => serve_raft(APPEND, replica(), body, move |shard, request| {
+                shard.handle_append(request, move || self.reserve_for_entries(bytes))
+            }),
+            Kind::Vote => serve_raft(VOTE, replica(), body, Shard::handle_vote),
+            Kind::PreVote => serve_raft(PRE_VOTE, replica(), body, Shard::handle_pre_vote),
+            Kind::TransferLeader => serve_raft(TRANSFER_LEADER, replica(), body, move |shard, request| {
+                shard.handle_transfer_leader(request, move || self.note_transfer(group, from))
+            }),
+            Kind::SnapshotBegin => serve_raft(SNAPSHOT_BEGIN, replica(), body, Shard::handle_snapshot_begin),
+            Kind::SnapshotChunk => serve_raft(SNAPSHOT_CHUNK, replica(), body, Shard::handle_snapshot_chunk),
+            Kind::SnapshotFinish => serve_raft(SNAPSHOT_FINISH, replica(), body, Shard::handle_snapshot_finish),
+            Kind::SnapshotManifest => serve_raft(FETCH_MANIFEST, replica(), body, Shard::handle_fetch_manifest),
+            Kind::SnapshotPull => serve_raft(FETCH_CHUNK, replica(), body, Shard::handle_fetch_chunk),
+            Kind::ReadIndex => serve_raft(READ_INDEX, replica(), body, move |shard, ()| shard.handle_read_index(from)),
+            Kind::Forward => Box::pin(async move { self.router.handle_forward(group, body, &offloader).await }),
+            Kind::ConfirmLeadership => {
+                CONFIRM_LEADERSHIP.serve(body, move |questions| ready(Ok(self.router.confirm_leadership(&questions))))
             }
-            PeerRequestKind::SnapshotBegin | PeerRequestKind::SnapshotChunk | PeerRequestKind::SnapshotFinish => {
-                Box::pin(async move { self.replica_or_refuse(group)?.handle_snapshot_message(kind, body).await })
+            Kind::OperatorTransfer => OPERATOR_TRANSFER
+                .serve(body, async move |request| Ok(self.leaders.handle_transfer(group, request).await)),
+            Kind::Claim => CLAIM.serve(body, async move |claim| self.bootstrap.handle_claim(claim).await),
+            Kind::Unclaim => UNCLAIM.serve(body, async move |cluster| self.bootstrap.handle_unclaim(cluster).await),
+            Kind::InitMetaShard => {
+                INIT_META_SHARD.serve(body, async move |cluster| self.bootstrap.handle_init_meta_shard(cluster).await)
             }
-            PeerRequestKind::SnapshotManifest | PeerRequestKind::SnapshotPull => {
-                Box::pin(async move { self.replica_or_refuse(group)?.handle_snapshot_fetch(kind, body).await })
+            Kind::PinRelease => {
+                PIN_RELEASE.serve(body, async move |release| self.membership.handle_pin_release(release).await)
             }
-            PeerRequestKind::ReadIndex => {
-                Box::pin(async move { self.replica_or_refuse(group)?.handle_read_index(from, body).await })
+            Kind::MemoryBudget => MEMORY_BUDGET.serve(body, move |growth| {
+                self.replicas.handle_memory_budget(from, group, growth);
+                ready(Ok(()))
+            }),
+            Kind::StateHash => STATE_HASH.serve(body, move |position| {
+                ready(self.replica_or_refuse(group).map(|shard| shard.state_hash_at(position)))
+            }),
+            Kind::Publish => PUBLISH.serve(body, move |frame| ready(self.channels.handle_publish(from, frame))),
+            Kind::PubSubQuery => {
+                PUBSUB_QUERY.serve(body, move |query| ready(Ok(self.channels.handle_pubsub_query(query))))
             }
-            PeerRequestKind::Forward => {
-                Box::pin(async move { self.router.handle_forward(group, body, &offloader).await })
+            Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |setting| {
+                self.channels.handle_notify_flags(setting).await;
+                Ok(())
+            }),
+            Kind::ShardEvents => SHARD_EVENTS.serve(body, async move |request| {
+                self.feed.handle_shard_events(self.replica_or_refuse(group)?, request).await
+            }),
+            Kind::ScriptCache => {
+                SCRIPT_CACHE.serve(body, move |request| ready(Ok(self.scripts.handle_peer_request(request))))
             }
-            PeerRequestKind::Transfer => Box::pin(async move { self.leaders.handle_transfer(group, body).await }),
-            PeerRequestKind::Claim => Box::pin(async move { Ok(self.bootstrap.handle_claim(body).await?.encode()) }),
-            PeerRequestKind::Release => {
-                Box::pin(async move { Ok(self.bootstrap.handle_unclaim_request(body).await?.encode()) })
+            Kind::CursorLookup => {
+                CURSOR_LOOKUP.serve(body, move |cursor| ready(Ok(ResumeKey(self.replicas.cursors.redeem(cursor)))))
             }
-            PeerRequestKind::InitializeGroup => {
-                Box::pin(async move { Ok(self.bootstrap.handle_init_meta_shard(body).await?.encode()) })
+            Kind::View => {
+                VIEW.serve(body, async move |request| self.views.serve_request(group, request).await.map(RawBody))
             }
-            PeerRequestKind::Confirm => Box::pin(async move { Ok(self.router.handle_leadership_confirm_rpc(body)?) }),
-            PeerRequestKind::Need => Box::pin(async move { self.membership.handle_pin_min_release(body).await }),
-            PeerRequestKind::Publish => Box::pin(ready(self.channels.deliver_relayed_messages(from, body))),
-            PeerRequestKind::Listeners => Box::pin(ready(self.channels.handle_pubsub_query(body))),
-            PeerRequestKind::History => {
-                Box::pin(
-                    async move { self.feed.serve_shard_events_request(self.replica_or_refuse(group)?, body).await },
-                )
+            Kind::ProbeHistory => PROBE_HISTORY.serve(body, move |last| ready(Ok(self.probe.report_since(last)))),
+            Kind::InspectHttp => {
+                INSPECT_HTTP.serve(body, move |question| self.handle_inspection(InspectionTopic::Http, question))
             }
-            PeerRequestKind::NotifyFlags => Box::pin(async move { self.channels.adopt_peer_notify_flags(body).await }),
-            PeerRequestKind::Room => Box::pin(ready(self.replicas.handle_memory_budget(from, group, body))),
-            PeerRequestKind::Script => Box::pin(ready(self.scripts.handle_peer_request(body))),
-            PeerRequestKind::Cursor => Box::pin(ready(handle_cursor_lookup(&self.replicas.cursors, body))),
-            PeerRequestKind::View => Box::pin(async move { self.views.handle_view_request(group, body).await }),
-            PeerRequestKind::StateHash => {
-                Box::pin(ready(self.replica_or_refuse(group).and_then(|it| it.handle_hash_request(body))))
-            }
-            PeerRequestKind::ProbeHistory => Box::pin(ready(self.probe.handle_history_request(body))),
-            PeerRequestKind::Inspect => Box::pin(self.handle_inspection(InspectionTopic::Http, body)),
-            PeerRequestKind::RedisClients => Box::pin(self.handle_inspection(InspectionTopic::RedisClients, body)),
-            PeerRequestKind::Exchange | PeerRequestKind::Sightings => {
-                let text = format!("{kind:?} is not served here");
-                Box::pin(ready(Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text))))
-            }
+            Kind::InspectRedisClients => INSPECT_REDIS_CLIENTS
+                .serve(body, move |question| self.handle_inspection(InspectionTopic::RedisClients, question)),
+            Kind::StatusExchange | Kind::AddressGossip => refuse(Reason::UnknownKind, "the transport serves this kind"),
         }
     }
 
-    /// Appends a leader's entries, if there is space for them. Heartbeats always pass.
-    async fn handle_append(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let wal = self.ctx.directory.wal();
-        let admit = |bytes| {
-            let full =
-                |full| PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("no room for entries: {full}"));
-            wal.reserve_for_follower_append(bytes).map_err(full)
-        };
-        network::handle_append_entries(self.replica_or_refuse(group)?.raft(), body, admit).await
+    fn reserve_for_entries(&self, bytes: u64) -> Result<WalReservation, PeerRequestRefusal> {
+        let room = self.ctx.directory.wal().reserve_for_follower_append(bytes);
+        room.map_err(|full| PeerRequestRefusal::new(Reason::NotNow, format!("no room for entries: {full}")))
     }
 
     fn replica_or_refuse(&self, group: GroupId) -> Result<Shard, PeerRequestRefusal> {
-        self.replicas.get_by_group(group).ok_or_else(|| {
-            PeerRequestRefusal::new(PeerRefusalReason::NoReplica, format!("there is no replica of {group} here"))
-        })
+        self.replicas
+            .get_by_group(group)
+            .ok_or_else(|| PeerRequestRefusal::new(Reason::NoReplica, format!("there is no replica of {group} here")))
     }
 }

@@ -6,7 +6,6 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::node::api::{RequestError, RequestRefusal};
-use crate::transport::peer::PeerHandle;
 
 impl Node {
     /// Returns the release that all nodes run, as far as this one knows.
@@ -37,10 +36,4 @@ impl Node {
         let has_all = ReleaseVersion::V0_3 <= self.cluster_release();
         Database::all().filter(move |db| has_all || *db == Database::ZERO)
     }
-}
-
-/// Whether a node understands frames about cursors and views: an earlier release does not.
-pub(super) fn supports_cursor_frames(peer: &PeerHandle) -> bool {
-    let release = peer.announcement().and_then(|announced| ReleaseVersion::parse(&announced.build));
-    release.is_some_and(|release| ReleaseVersion::V0_3 <= release)
 }

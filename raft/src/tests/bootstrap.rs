@@ -3,11 +3,6 @@
 use steadfast_codec::types::{LeaderTerm, ReplicaId, Vote};
 
 use super::*;
-use crate::transport::bootstrap::BootstrapUnclaimRequest;
-
-fn release_request_body(cluster: u128) -> Bytes {
-    BootstrapUnclaimRequest { cluster: ClusterId(cluster) }.encode()
-}
 
 impl SimHost {
     fn is_claimed(&self) -> bool {
@@ -81,11 +76,11 @@ fn bootstrap_does_not_report_a_claimed_node_free_after_disk_failure() {
     with_hosts(1, |hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
         hosts[0].disk.fail_next_sync();
-        let claimed = inner.bootstrap.handle_claim(claim_for_host(7, 0, &[0, 1, 2]).encode()).await;
+        let claimed = inner.bootstrap.handle_claim(claim_for_host(7, 0, &[0, 1, 2])).await;
         assert_eq!(claimed.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
         assert!(hosts[0].failure_reason().await.is_some());
         for cluster in [7, 8] {
-            let released = inner.bootstrap.handle_unclaim_request(release_request_body(cluster)).await;
+            let released = inner.bootstrap.handle_unclaim(ClusterId(cluster)).await;
             assert_eq!(released.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
         }
         let error = hosts[0].bootstrap(&[0, 1, 2]).await.expect_err("its disk failed");
@@ -119,7 +114,7 @@ fn bootstrap_twice_concurrently(later: Duration) {
             // Host 2 has refused the first call by then: it was asked after host 1, and each of the two
             // takes eight ways of 20 ms, to connect, to shake hands twice and to be asked.
             sleep(Duration::from_millis(350)).await;
-            let freed = hosts[2].node.inner.bootstrap.handle_unclaim_request(release_request_body(9)).await;
+            let freed = hosts[2].node.inner.bootstrap.handle_unclaim(ClusterId(9)).await;
             assert_eq!(freed, Ok(BootstrapClaimResponse::Done));
         };
         let (first, second, ()) = tokio::join!(hosts[0].bootstrap(&[0, 1, 2]), second, free);
@@ -158,14 +153,11 @@ fn coordinator_is_not_released_during_its_own_bootstrap() {
         hosts[1].accept_claim(&claim_for_host(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
         let turn = inner.bootstrap.acquire_lock().await;
-        let refused = inner.bootstrap.handle_unclaim_request(release_request_body(7)).await.expect_err("it founds");
+        let refused = inner.bootstrap.handle_unclaim(ClusterId(7)).await.expect_err("it founds");
         assert_eq!(refused.reason, PeerRefusalReason::NotNow);
         assert!(hosts[1].is_claimed());
         drop(turn);
-        assert_eq!(
-            inner.bootstrap.handle_unclaim_request(release_request_body(7)).await,
-            Ok(BootstrapClaimResponse::Done)
-        );
+        assert_eq!(inner.bootstrap.handle_unclaim(ClusterId(7)).await, Ok(BootstrapClaimResponse::Done));
         assert!(!hosts[1].is_claimed());
     });
 }
@@ -193,7 +185,7 @@ fn claim_release_completes_even_if_its_connection_breaks() {
     with_hosts(1, |hosts, _fabric| async move {
         hosts[0].accept_claim(&claim_for_host(7, 0, &[0, 1, 2])).await;
         let inner = &hosts[0].node.inner;
-        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim_request(release_request_body(7)));
+        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim(ClusterId(7)));
         while futures_util::poll!(&mut releasing).is_pending() {
             tokio::task::yield_now().await;
             if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halt_reason().is_some()) {
@@ -217,7 +209,7 @@ fn node_stops_if_it_cannot_rejoin_after_a_failed_release() {
         *hosts[0].unreadable.lock() = unreadable;
         let inner = &hosts[0].node.inner;
         let log = inner.ctx.directory.wal().group_log(GroupId::first_attempt(ShardId::META));
-        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim_request(release_request_body(7)));
+        let mut releasing = Box::pin(inner.bootstrap.handle_unclaim(ClusterId(7)));
         assert!(futures_util::poll!(&mut releasing).is_pending());
         // It runs after the release has begun to stop the replica, and before that has stopped.
         runtime::spawn(async move {
@@ -258,9 +250,7 @@ fn claim_release_for_another_cluster_leaves_the_replica_alone() {
         hosts[1].accept_claim(&claim_for_host(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
         assert!(inner.replicas.get(ShardId::META).is_some(), "it was claimed");
-        let cluster = ClusterId(1);
-        let body = BootstrapUnclaimRequest { cluster }.encode();
-        inner.bootstrap.handle_unclaim_request(body).await.expect("it is answered");
+        inner.bootstrap.handle_unclaim(ClusterId(1)).await.expect("it is answered");
         assert!(inner.replicas.get(ShardId::META).is_some(), "it is still claimed");
     });
 }

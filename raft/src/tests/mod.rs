@@ -52,6 +52,7 @@ mod heavy;
 mod membership;
 mod namespaces;
 mod paging;
+mod peer_calls;
 mod probe;
 mod reads;
 mod replicas;
@@ -370,7 +371,7 @@ impl SimHost {
 
     /// Is claimed by a coordinator that then goes away.
     async fn accept_claim(&self, claim: &BootstrapClaim) {
-        let verdict = self.node.inner.bootstrap.handle_claim(claim.encode()).await;
+        let verdict = self.node.inner.bootstrap.handle_claim(claim.clone()).await;
         assert_eq!(verdict.expect("it is answered"), BootstrapClaimResponse::Done);
     }
 

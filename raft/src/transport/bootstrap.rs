@@ -1,12 +1,19 @@
 //! Bootstrap messages, between nodes that are not yet members of a cluster (decision 17).
 
-use bytes::Bytes;
 use steadfast_codec::types::{ClusterId, NodeId};
-use steadfast_codec::{Decode, DecodeError, Encode, NODES, TruncatingTextCodec, layout};
+use steadfast_codec::{NODES, TruncatingTextCodec, layout};
 
+use super::call::PeerCall;
+use super::frame::PeerRequestKind;
 use crate::sys::net::PeerAddress;
 
-const VERSION: u8 = 2;
+pub(crate) type BootstrapCall<Request> = PeerCall<Request, BootstrapClaimResponse>;
+
+pub(crate) const CLAIM: BootstrapCall<BootstrapClaim> = PeerCall::new(PeerRequestKind::Claim).version(2);
+/// "Forget the claim of this cluster": `2 | cluster u128`.
+pub(crate) const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::Unclaim).version(2);
+/// "Create shard 0 of this cluster, for which you were claimed": `2 | cluster u128`.
+pub(crate) const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
 
 /// "Be this node of this cluster": `2 | cluster u128 | node u32 | count u16 | (node u32, address
 /// text) ... | shards u32 | replicas u32`.
@@ -19,12 +26,6 @@ pub struct BootstrapClaim {
     /// The number of shards besides the meta shard. 0: the cluster exists already, and the node joins it.
     pub shards: u32,
     pub replicas: u32,
-}
-
-/// "Forget the claim of this cluster": `2 | cluster u128`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BootstrapUnclaimRequest {
-    pub cluster: ClusterId,
 }
 
 /// The response to a claim or release: `2 | 0`, or `2 | 1 | why text`, or `2 | 2 | why text`.  A node that cannot tell,
@@ -46,39 +47,10 @@ impl BootstrapClaim {
         let joins = |claim: &Self| claim.shards == 0;
         joins(self) && joins(other) && (self.cluster, self.node) == (other.cluster, other.node)
     }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        (VERSION, self).to_bytes()
-    }
-
-    pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
-        Self::from_versioned(body, VERSION, "a claim")
-    }
-}
-
-impl BootstrapUnclaimRequest {
-    pub(crate) fn encode(self) -> Bytes {
-        (VERSION, self).to_bytes()
-    }
-
-    pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
-        Self::from_versioned(body, VERSION, "the release of a claim")
-    }
-}
-
-impl BootstrapClaimResponse {
-    pub(crate) fn encode(&self) -> Bytes {
-        (VERSION, self).to_bytes()
-    }
-
-    pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
-        Self::from_versioned(body, VERSION, "a bootstrap verdict")
-    }
 }
 
 layout!(struct BootstrapClaim { cluster, node, nodes: NODES, shards, replicas });
 layout!(struct PeerAddress { 0: TruncatingTextCodec });
-layout!(struct BootstrapUnclaimRequest { cluster });
 layout!(enum BootstrapClaimResponse, "bootstrap verdict" {
     0 => Done,
     1 => Refused(why: TruncatingTextCodec),

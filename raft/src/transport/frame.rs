@@ -11,7 +11,7 @@
 //!
 //! | kind     | from     | body                                                     |
 //! |----------|----------|----------------------------------------------------------|
-//! | 1 .. 127 | dialler  | a request, see [`PeerRequestKind`]                                  |
+//! | 1 .. 127 | dialler  | a request, see [`PeerRequestKind`]                       |
 //! | 128      | acceptor | the answer                                               |
 //! | 129      | acceptor | a refusal: reason `u8`, text                             |
 //! | 130      | either   | goodbye: why the connection ends, see [`super::refusal`] |
@@ -50,7 +50,7 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 /// Minimum buffer space for a read.
 const READ_BYTES: usize = 64 << 10;
 
-/// The numbers are on the wire.
+/// What a frame asks of a peer. The numbers are on the wire. Most kinds have a [`PeerCall`](super::call::PeerCall).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum PeerRequestKind {
@@ -72,47 +72,48 @@ pub enum PeerRequestKind {
     /// A client request, forwarded to the shard's leader.
     Forward = 16,
     /// Is this still the leader of these groups?
-    Confirm = 17,
+    ConfirmLeadership = 17,
     /// Confirm leadership, and return the read index.
     ReadIndex = 18,
     /// Transfer this group's leadership to that node.
-    Transfer = 19,
+    OperatorTransfer = 19,
     /// Clocks, boots and sequences, once a second. Handled by the transport.
-    Exchange = 32,
+    StatusExchange = 32,
     /// Peer addresses, once a second. Handled by the transport; nodes that do not know it reject it and keep the
     /// connection.
-    Sightings = 36,
+    AddressGossip = 36,
     /// Record that your data needs this release. From the leader of the meta shard, to nodes that run it.
-    Need = 37,
+    PinRelease = 37,
     /// Messages for subscribers there.
     Publish = 38,
-    Listeners = 39,
+    /// Which channels have subscribers there, and how many?
+    PubSubQuery = 39,
     /// Limit this group's growth to this many bytes, or shrink it. From a node that is half full, to the leader.
-    Room = 40,
+    MemoryBudget = 40,
     /// Recent events of this group, for watches.
-    History = 41,
+    ShardEvents = 41,
     /// Which keyspace notifications are published.
     NotifyFlags = 42,
-    /// Store, fetch or flush cached scripts. Since release 0.3.
-    Script = 50,
-    /// Which key does this cursor of `SCAN` stand for? Since release 0.3.
-    Cursor = 43,
-    /// Open, read or close a view of a collection of this group. Since release 0.3.
+    /// Store, fetch or flush cached scripts.
+    ScriptCache = 50,
+    /// Which key does this cursor of `SCAN` stand for?
+    CursorLookup = 43,
+    /// Open, read or close a view of a collection of this group.
     View = 44,
-    /// What was the hash of your replica of this group after this entry? Since release 0.3.
+    /// What was the hash of your replica of this group after this entry?
     StateHash = 45,
-    /// Which operations has your correctness probe made lately? Since release 0.3.
+    /// Which operations has your correctness probe made lately?
     ProbeHistory = 46,
-    /// A protocol's question about that node. Since release 0.3.
-    Inspect = 47,
-    /// A question about the clients of its plain Redis port, or invalidations for them. Since release 0.4.
-    RedisClients = 48,
+    /// A question for the HTTP port of that node.
+    InspectHttp = 47,
+    /// A question about the clients of its plain Redis port, or invalidations for them.
+    InspectRedisClients = 48,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
-    Release = 34,
+    Unclaim = 34,
     /// Bootstrap: create the group that you were claimed for.
-    InitializeGroup = 35,
+    InitMetaShard = 35,
 }
 
 impl PeerRequestKind {
@@ -127,27 +128,27 @@ impl PeerRequestKind {
         Self::SnapshotManifest,
         Self::SnapshotPull,
         Self::Forward,
-        Self::Confirm,
+        Self::ConfirmLeadership,
         Self::ReadIndex,
-        Self::Transfer,
-        Self::Exchange,
-        Self::Sightings,
-        Self::Need,
+        Self::OperatorTransfer,
+        Self::StatusExchange,
+        Self::AddressGossip,
+        Self::PinRelease,
         Self::Publish,
-        Self::Listeners,
-        Self::Room,
-        Self::History,
+        Self::PubSubQuery,
+        Self::MemoryBudget,
+        Self::ShardEvents,
         Self::NotifyFlags,
-        Self::Script,
-        Self::Cursor,
+        Self::ScriptCache,
+        Self::CursorLookup,
         Self::View,
         Self::StateHash,
         Self::ProbeHistory,
-        Self::Inspect,
-        Self::RedisClients,
+        Self::InspectHttp,
+        Self::InspectRedisClients,
         Self::Claim,
-        Self::Release,
-        Self::InitializeGroup,
+        Self::Unclaim,
+        Self::InitMetaShard,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

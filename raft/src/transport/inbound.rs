@@ -356,12 +356,12 @@ impl InboundPeerConnection<'_> {
             return Err(DisconnectReason::ClosedByPeer(ConnectionRefusal::decode(body)?, self.remote.member));
         }
         let kind = match self.allowed_request_kind(kind) {
-            Ok(PeerRequestKind::Exchange) => {
+            Ok(PeerRequestKind::StatusExchange) => {
                 let answer = self.handle_status_exchange(body)?;
                 self.queue_response(group, correlation, Ok(answer));
                 return Ok(true);
             }
-            Ok(PeerRequestKind::Sightings) => {
+            Ok(PeerRequestKind::AddressGossip) => {
                 let taken = exchange::decode_addresses(body).map(|seen| self.inner.record_gossiped_addresses(seen));
                 self.queue_response(group, correlation, taken.map(|()| Bytes::new()).map_err(PeerRequestRefusal::from));
                 return Ok(true);
@@ -396,11 +396,11 @@ impl InboundPeerConnection<'_> {
             PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, format!("requests of kind {tag} are unknown here"))
         })?;
         let bootstrap =
-            matches!(kind, PeerRequestKind::Claim | PeerRequestKind::Release | PeerRequestKind::InitializeGroup);
+            matches!(kind, PeerRequestKind::Claim | PeerRequestKind::Unclaim | PeerRequestKind::InitMetaShard);
         let is_allowed = match self.remote.purpose {
             ConnectionPurpose::Bootstrap => bootstrap,
             ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => !bootstrap,
-            ConnectionPurpose::Reads => matches!(kind, PeerRequestKind::Forward | PeerRequestKind::Sightings),
+            ConnectionPurpose::Reads => matches!(kind, PeerRequestKind::Forward | PeerRequestKind::AddressGossip),
         };
         if !is_allowed {
             let text = format!("{kind:?} does not belong on this connection");

@@ -1,5 +1,5 @@
 //! Framed connections between nodes. The transport knows nothing of Raft: it carries a kind, a group and bytes, and
-//! returns a response.
+//! returns a response. A [`call`] gives those bytes their types.
 //!
 //! ```text
 //!   Peer::request --> queue --> one vectored write ====> frames ==> Handler, in order of arrival
@@ -46,9 +46,10 @@ use std::{fmt, io};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId};
+use steadfast_codec::{Decode, Encode, limits};
 use tokio::time::{Instant, timeout_at};
 
 use self::offload::RequestOffloader;
@@ -57,6 +58,7 @@ use crate::sys::runtime::{self, AbortOnDrop, RuntimeHandlePool, Task, watch};
 
 pub mod boots;
 pub mod bootstrap;
+pub(crate) mod call;
 pub mod exchange;
 pub mod frame;
 pub mod handshake;
@@ -78,6 +80,7 @@ mod reads;
 #[cfg(test)]
 mod tests;
 
+use call::{PeerCall, PendingCall};
 use closing::DisconnectReason;
 use exchange::{GossipedAddress, PeerStatusMessage};
 use frame::{PeerRequestKind, PeerRequestRefusal};
@@ -95,7 +98,7 @@ const LOGGED_MESSAGES_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(crate) struct IncomingPeerRequest {
-    /// The sender. Node 0: no id yet, only for [`PeerRequestKind::Claim`] and [`PeerRequestKind::Release`].
+    /// The sender. Node 0: no id yet, only for [`PeerRequestKind::Claim`] and [`PeerRequestKind::Unclaim`].
     pub from: NodeId,
     pub kind: PeerRequestKind,
     pub group: GroupId,
@@ -340,6 +343,16 @@ impl PeerTransport {
             inner: Arc::clone(&self.inner),
         };
         peers.values().map(of).collect()
+    }
+
+    /// Makes a call that concerns no group to every peer. The responses come in the order of their arrival.
+    pub(crate) fn call_all<Request: Encode + Decode, Response: Encode + Decode>(
+        &self,
+        call: PeerCall<Request, Response>,
+        request: &Request,
+    ) -> FuturesUnordered<PendingCall<Request, Response>> {
+        let body = call.encode_request(request);
+        self.peers().iter().map(|peer| peer.call_encoded(call, GroupId::default(), body.clone())).collect()
     }
 
     /// Records where a node was seen, if it is a peer.

@@ -247,7 +247,7 @@ impl OutboundPeerConnection<'_> {
         let mut own = (self.inner.callbacks.make_exchange)();
         own.health.take_if(|_| !self.peer.supports_health_reports());
         own.hazards.take_if(|_| self.peer.release() < Some(ReleaseVersion::V0_4));
-        let asked = self.link.enqueue_request(PeerRequestKind::Exchange, GroupId::default(), own.encode());
+        let asked = self.link.enqueue_request(PeerRequestKind::StatusExchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
         self.send_addresses(&self.inner.addresses_to_gossip(self.peer.node));
     }
@@ -255,7 +255,7 @@ impl OutboundPeerConnection<'_> {
     fn send_addresses(&self, addresses: &[GossipedAddress]) {
         let seen = exchange::encode_addresses(addresses);
         // The response is ignored: the peer may not know this kind of request.
-        drop(self.link.enqueue_request(PeerRequestKind::Sightings, GroupId::default(), seen));
+        drop(self.link.enqueue_request(PeerRequestKind::AddressGossip, GroupId::default(), seen));
     }
 
     fn on_exchange_response(&mut self, response: Option<bytes::Bytes>) -> Result<(), DisconnectReason> {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
+use steadfast_codec::{Decode, Encode};
 
+use super::call::{PeerCall, PeerCallError, PendingCall};
 use super::connect::{self, PeerConnectError};
 use super::frame::PeerRequestKind;
 use super::hello::ConnectionPurpose;
@@ -36,7 +38,38 @@ impl PeerHandle {
         self.state.node
     }
 
-    /// Queues a request, or refuses it at once. Requests arrive in the order of these calls.
+    /// Queues a request at once, and returns its future response. Requests arrive in the order in which they are queued.
+    pub(crate) fn call<Request: Encode + Decode, Response: Encode + Decode>(
+        &self,
+        call: PeerCall<Request, Response>,
+        group: GroupId,
+        request: &Request,
+    ) -> PendingCall<Request, Response> {
+        self.call_encoded(call, group, call.encode_request(request))
+    }
+
+    pub(super) fn call_encoded<Request: Encode + Decode, Response: Encode + Decode>(
+        &self,
+        call: PeerCall<Request, Response>,
+        group: GroupId,
+        body: Bytes,
+    ) -> PendingCall<Request, Response> {
+        let node = self.node_id();
+        let sent = match call.since.filter(|_| !self.serves(call)) {
+            None => self.request(call.kind, group, body).map_err(PeerCallError::NotSent),
+            Some(since) if self.is_connected() => Err(PeerCallError::OldRelease { since }),
+            Some(_) => Err(RequestNotSent::NotConnected { node }.into()),
+        };
+        call.pending(node, sent)
+    }
+
+    /// Whether the peer is known to run a release that has this call.
+    pub(crate) fn serves<Request, Response>(&self, call: PeerCall<Request, Response>) -> bool {
+        call.since <= self.release()
+    }
+
+    /// Queues an encoded request, or refuses it at once. Appends and forwarded requests, which have timers and
+    /// retries of their own, use this in place of [`Self::call`].
     pub(crate) fn request(
         &self,
         kind: PeerRequestKind,
@@ -133,20 +166,30 @@ impl PeerHandle {
             drop(opened);
             outbound::log_disconnect_maybe_stop_node(&inner, node, &address, &cause, true);
         });
-        Ok(SnapshotLink { link, _task: AbortOnDrop(task) })
+        Ok(SnapshotLink { node, link, _task: AbortOnDrop(task) })
     }
 }
 
 /// A connection for one snapshot. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct SnapshotLink {
+    node: NodeId,
     link: PeerLink,
     _task: AbortOnDrop<()>,
 }
 
 impl SnapshotLink {
-    /// Queues a request, or refuses it at once.
-    pub(crate) fn request(
+    /// Does what [`PeerHandle::call`] does, on the snapshot's connection.
+    pub(crate) fn call<Request: Encode + Decode, Response: Encode + Decode>(
+        &self,
+        call: PeerCall<Request, Response>,
+        group: GroupId,
+        request: &Request,
+    ) -> PendingCall<Request, Response> {
+        call.pending(self.node, self.request(call.kind, group, call.encode_request(request)).map_err(Into::into))
+    }
+
+    pub(super) fn request(
         &self,
         kind: PeerRequestKind,
         group: GroupId,

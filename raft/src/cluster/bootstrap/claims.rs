@@ -15,19 +15,20 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use steadfast_codec::types::{ClusterId, NodeId, ShardId};
 
 use super::{BootstrapLockGuard, ClusterBootstrapper};
 use crate::cluster::membership::BootstrapUnclaimError;
 use crate::node::directory::identity::BootstrapClaimError;
 use crate::node::replicas::ReplicaAssignment;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 impl ClusterBootstrapper {
-    pub(crate) async fn handle_claim(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
-        let claim = BootstrapClaim::decode(body)?;
+    pub(crate) async fn handle_claim(
+        &self,
+        claim: BootstrapClaim,
+    ) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
         self.check_node_has_no_fatal_error()?;
         let listed = claim.nodes.iter().find(|(node, _)| *node == claim.node);
         if listed.is_none_or(|(_, address)| *address != self.ctx.config.peer_advertise) {
@@ -58,11 +59,10 @@ impl ClusterBootstrapper {
             .map_err(retry_later_refusal)
     }
 
-    pub(crate) async fn handle_unclaim_request(
+    pub(crate) async fn handle_unclaim(
         &self,
-        body: Bytes,
+        cluster: ClusterId,
     ) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
-        let BootstrapUnclaimRequest { cluster } = BootstrapUnclaimRequest::decode(body)?;
         self.check_node_has_no_fatal_error()?;
         match self.ctx.directory.member() {
             None => return Ok(BootstrapClaimResponse::Done),
@@ -84,9 +84,8 @@ impl ClusterBootstrapper {
 
     pub(crate) async fn handle_init_meta_shard(
         &self,
-        body: Bytes,
+        cluster: ClusterId,
     ) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
-        let BootstrapUnclaimRequest { cluster } = BootstrapUnclaimRequest::decode(body)?;
         match self.ctx.directory.member() {
             Some(member) if member.cluster == cluster => Ok(self.initialize_meta_shard().await),
             Some(_) | None => Ok(BootstrapClaimResponse::Refused("this node is not in that cluster".into())),

@@ -34,8 +34,7 @@ use crate::node::replicas::LocalReplicas;
 use crate::routing::RequestRouter;
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
-use crate::transport::frame::PeerRequestKind;
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, INIT_META_SHARD, UNCLAIM};
 
 mod claims;
 
@@ -142,9 +141,9 @@ impl ClusterBootstrapper {
     /// Checks that all other nodes are up and free, so that a wrong address leaves none claimed.
     /// The probe releases a random cluster id: a free node accepts that, a claimed one refuses.
     async fn check_nodes_unclaimed(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
-        let nobody = BootstrapUnclaimRequest { cluster: ClusterId(runtime::task_rng().random()) };
+        let nobody = ClusterId(runtime::task_rng().random());
         for (_, address) in other_claimed_nodes(claim) {
-            match self.ctx.send_bootstrap_request(address, PeerRequestKind::Release, nobody.encode()).await {
+            match self.ctx.call_for_bootstrap(address, UNCLAIM, &nobody).await {
                 Ok(BootstrapClaimResponse::Done) => {}
                 Ok(BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why)) => {
                     return Err(BootstrapError::Conflict(format!("{address} is not free: {why}; nothing was changed")));
@@ -190,8 +189,8 @@ impl ClusterBootstrapper {
 
     async fn claim_other_nodes(&self, claim: &BootstrapClaim) -> Result<(), BootstrapClaimFailure> {
         for (node, address) in other_claimed_nodes(claim) {
-            let body = BootstrapClaim { node: *node, ..claim.clone() }.encode();
-            match self.ctx.send_bootstrap_request(address, PeerRequestKind::Claim, body).await {
+            let theirs = BootstrapClaim { node: *node, ..claim.clone() };
+            match self.ctx.call_for_bootstrap(address, CLAIM, &theirs).await {
                 Ok(BootstrapClaimResponse::Done) => {}
                 Ok(BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why)) => {
                     return Err(BootstrapClaimFailure::Refused(format!("{address} cannot be {node}: {why}")));
@@ -212,10 +211,9 @@ impl ClusterBootstrapper {
         turn: BootstrapLockGuard,
         refused: &str,
     ) -> BootstrapError {
-        let release = BootstrapUnclaimRequest { cluster: claim.cluster };
         let mut held = Vec::new();
         for (_, address) in other_claimed_nodes(claim) {
-            match self.ctx.send_bootstrap_request(address, PeerRequestKind::Release, release.encode()).await {
+            match self.ctx.call_for_bootstrap(address, UNCLAIM, &claim.cluster).await {
                 Ok(BootstrapClaimResponse::Done | BootstrapClaimResponse::InOtherCluster(_)) => {}
                 Ok(BootstrapClaimResponse::Refused(why)) => held.push(format!("{address}: {why}")),
                 Err(why) => held.push(why),
@@ -241,9 +239,8 @@ impl ClusterBootstrapper {
         let verdict = if *first == claim.node {
             self.initialize_meta_shard().await
         } else {
-            let body = BootstrapUnclaimRequest { cluster: claim.cluster }.encode();
             self.ctx
-                .send_bootstrap_request(address, PeerRequestKind::InitializeGroup, body)
+                .call_for_bootstrap(address, INIT_META_SHARD, &claim.cluster)
                 .await
                 .unwrap_or_else(BootstrapClaimResponse::Refused)
         };

@@ -26,8 +26,7 @@ use super::LocalMembershipReconciler;
 use crate::cluster::placement::policy::{self, NodeHealthAndShardSizes};
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
-use crate::transport::frame::PeerRequestKind;
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM};
 
 /// How often the map is checked while there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -123,7 +122,7 @@ impl MetaLeaderMembershipDriver<'_> {
         // The counts of shards and replicas matter only for bootstrap.
         let (cluster, nodes) = (map.cluster(), nodes.collect());
         let claim = BootstrapClaim { cluster, node, nodes, shards: 0, replicas: 0 };
-        self.membership.ctx.send_bootstrap_request(at, PeerRequestKind::Claim, claim.encode()).await
+        self.membership.ctx.call_for_bootstrap(at, CLAIM, &claim).await
     }
 
     async fn fail_join_operation(&self, node: NodeId, why: String) {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   0.1 0.1 0.2   all talk and write as 0.1 does, and each may go back
-//!   0.2 0.2 0.2   Need{0.2} --> each notes, durably, that its data needs 0.2
+//!   0.2 0.2 0.2   PinRelease{0.2} --> each notes, durably, that its data needs 0.2
 //!                 then Release{0.2} --> the map: entries and snapshots may hold what came with 0.2
 //! ```
 //!
@@ -14,20 +14,22 @@
 
 use std::io;
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
+use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
-use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::machine::meta::ClusterMap;
-use tokio::time::timeout;
 
 use super::LocalMembershipReconciler;
 use crate::node::HELD_UPGRADE_SUFFIX;
 use crate::node::build_release;
 use crate::sys::disk::is_disk_full_or_out_of_fds;
+use crate::transport::call::PeerCall;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+
+pub(crate) const PIN_RELEASE: PeerCall<ReleaseVersion, ()> =
+    PeerCall::new(PeerRequestKind::PinRelease).timeout(limits::BOOTSTRAP_TIMEOUT);
 
 impl LocalMembershipReconciler {
     /// Returns the nodes that keep the cluster from using a release that they run.
@@ -73,21 +75,13 @@ impl LocalMembershipReconciler {
             return self.persist_min_release(release).await.map_err(|error| error.to_string());
         }
         let peer = self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is not a peer"))?;
-        let asked = peer.request(PeerRequestKind::Need, GroupId::default(), encode_release(release));
-        let waiting = asked.map_err(|error| error.to_string())?;
-        match timeout(limits::BOOTSTRAP_TIMEOUT, waiting).await {
-            Ok(response) => response.map(drop).map_err(|error| format!("{node}: {error}")),
-            Err(_elapsed) => Err(format!("{node} did not respond in time")),
-        }
+        peer.call(PIN_RELEASE, GroupId::default(), &release).await.map_err(|error| format!("{node}: {error}"))
     }
 
     /// Records the release that the local data requires, at the meta leader's request.
-    pub(crate) async fn handle_pin_min_release(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let release = decode_release(body)?;
+    pub(crate) async fn handle_pin_release(&self, release: ReleaseVersion) -> Result<(), PeerRequestRefusal> {
         let noted = self.persist_min_release(release).await;
-        noted
-            .map(|()| Bytes::new())
-            .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::NotNow, error.to_string()))
+        noted.map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::NotNow, error.to_string()))
     }
 
     async fn persist_min_release(&self, release: ReleaseVersion) -> io::Result<()> {
@@ -109,12 +103,4 @@ pub(crate) fn check_release(map: &ClusterMap, build: &str) -> Result<(), Connect
     }
     let text = format!("this cluster needs release {needed}, but that node runs {build}: upgrade it");
     Err(ConnectionRefusal::new(ConnectionRefusalCode::Version, text))
-}
-
-fn encode_release(release: ReleaseVersion) -> Bytes {
-    release.to_bytes()
-}
-
-fn decode_release(body: Bytes) -> Result<ReleaseVersion, DecodeError> {
-    ReleaseVersion::from_bytes(body)
 }

@@ -4,10 +4,9 @@
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use parking_lot::Mutex;
-use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
+use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::PeerAndHttpAddresses;
 use steadfast_state::machine::meta::ClusterMap;
@@ -20,8 +19,7 @@ use super::directory::DataDirectory;
 use super::{NodeConfig, NodeIo};
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime::watch;
-use crate::transport::bootstrap::BootstrapClaimResponse;
-use crate::transport::frame::PeerRequestKind;
+use crate::transport::bootstrap::{BootstrapCall, BootstrapClaimResponse};
 use crate::transport::{PeerTransport, RequestToNonMemberError};
 
 mod stalls;
@@ -131,18 +129,19 @@ impl NodeContext {
         replicas.iter().map(|replica| replica.node()).filter(|node| *node != me).collect()
     }
 
-    pub(crate) async fn send_bootstrap_request(
+    /// Makes a call to the node at `address`, which need not be a peer.
+    pub(crate) async fn call_for_bootstrap<Request: Encode + Decode>(
         &self,
         address: &PeerAddress,
-        kind: PeerRequestKind,
-        body: Bytes,
+        call: BootstrapCall<Request>,
+        request: &Request,
     ) -> Result<BootstrapClaimResponse, String> {
-        let asked = self.transport().request_non_member(address, kind, body);
+        let asked = self.transport().request_non_member(address, call.kind, call.encode_request(request));
         let response = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, asked)
             .await
             .map_err(|_elapsed| format!("{address} did not respond in time"))?
             .map_err(|error: RequestToNonMemberError| error.to_string())?;
-        BootstrapClaimResponse::decode(response).map_err(|error| format!("{address} sent an invalid response: {error}"))
+        call.decode_response(response).map_err(|error| format!("{address} sent an invalid response: {error}"))
     }
 
     /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.

@@ -12,18 +12,22 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, NODE_OR_ZERO, limits};
-use tokio::time::{Instant, timeout_at};
+use steadfast_codec::{
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, MILLIS32, NODE_OR_ZERO, layout, limits,
+};
+use tokio::time::Instant;
 
 use super::LeaderBalancer;
 use crate::node::{elapsed_ms, format_node_ids};
 use crate::replica::election::leadership::{LocalLeaderTransferError, describe_lag};
+use crate::transport::call::{PeerCall, PeerCallError};
 use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use crate::transport::frame::PeerRequestKind;
 
-const VERSION: u8 = 1;
+pub(crate) const OPERATOR_TRANSFER: PeerCall<LeaderTransferRequest, LeaderTransferResponse> =
+    PeerCall::new(PeerRequestKind::OperatorTransfer).version(1);
+
 /// Longest pause before a leader is looked for again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How much longer than the deadline the leader's response is waited for.
@@ -73,6 +77,13 @@ pub enum LeaderTransferRefusal {
     DiskFull,
     #[error("the node has only just connected")]
     JustStarted,
+}
+
+/// Asks a shard's leader to hand over to the node `to`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderTransferRequest {
+    pub(crate) to: NodeId,
+    pub(crate) time_left: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,11 +140,12 @@ impl LeaderBalancer {
     }
 
     /// Serves a forwarded transfer request, without forwarding it again.
-    pub(crate) async fn handle_transfer(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let (to, left) = decode_request(body)
-            .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
-        let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
-        Ok(self.transfer_locally(group, to, deadline).await.encode())
+    pub(crate) async fn handle_transfer(
+        &self,
+        group: GroupId,
+        request: LeaderTransferRequest,
+    ) -> LeaderTransferResponse {
+        self.transfer_locally(group, request.to, Instant::now() + request.time_left.min(limits::TIMEOUT_MAX)).await
     }
 
     async fn transfer_locally(&self, group: GroupId, to: NodeId, deadline: Instant) -> LeaderTransferResponse {
@@ -171,21 +183,14 @@ impl LeaderBalancer {
         to: NodeId,
         deadline: Instant,
     ) -> LeaderTransferResponse {
-        let left = deadline.saturating_duration_since(Instant::now());
+        let time_left = deadline.saturating_duration_since(Instant::now());
         let Some(peer) = self.ctx.transport().peer(leader) else { return LeaderTransferResponse::NotHere };
-        let asked = peer.request(PeerRequestKind::Transfer, group, encode_request(to, left));
-        let Ok(waiting) = asked else { return LeaderTransferResponse::NotHere };
-        match timeout_at(deadline + RESPONSE_GRACE, waiting).await {
+        let call = OPERATOR_TRANSFER.timeout(time_left + RESPONSE_GRACE);
+        match peer.call(call, group, &LeaderTransferRequest { to, time_left }).await {
+            Ok(verdict) => verdict,
+            Err(PeerCallError::TimedOut { .. }) => LeaderTransferResponse::TimedOut(None),
             // Retrying is safe: a transfer is idempotent.
-            Ok(response) => match response.map(LeaderTransferResponse::decode) {
-                Ok(Ok(verdict)) => verdict,
-                Ok(Err(error)) => {
-                    tracing::error!(%leader, %error, "a verdict cannot be read");
-                    LeaderTransferResponse::NotHere
-                }
-                Err(_no_answer) => LeaderTransferResponse::NotHere,
-            },
-            Err(_elapsed) => LeaderTransferResponse::TimedOut(None),
+            Err(_) => LeaderTransferResponse::NotHere,
         }
     }
 
@@ -206,20 +211,10 @@ impl LeaderBalancer {
     }
 }
 
-fn encode_request(to: NodeId, left: Duration) -> Bytes {
-    (VERSION, to, u32::try_from(left.as_millis()).unwrap_or(u32::MAX)).to_bytes()
-}
+layout!(struct LeaderTransferRequest { to, time_left: MILLIS32 });
 
-fn decode_request(input: Bytes) -> Result<(NodeId, Duration), DecodeError> {
-    let (to, left_ms): (_, u32) = Decode::from_versioned(input, VERSION, "a transfer")?;
-    Ok((to, Duration::from_millis(left_ms.into())))
-}
-
-impl LeaderTransferResponse {
-    pub(super) fn encode(&self) -> Bytes {
-        let mut body = BytesMut::new();
-        let out = &mut body;
-        VERSION.put(out);
+impl Encode for LeaderTransferResponse {
+    fn put(&self, out: &mut impl ByteSink) {
         match self {
             Self::Done => 0_u8.put(out),
             Self::NotHere => 1_u8.put(out),
@@ -235,16 +230,16 @@ impl LeaderTransferResponse {
             Self::Refused(LeaderTransferRefusal::JustStarted) => 7_u8.put(out),
             Self::TimedOut(leader) => (8_u8, leader.unwrap_or_default()).put(out),
         }
-        body.freeze()
     }
+}
 
-    pub(super) fn decode(mut input: Bytes) -> Result<Self, DecodeError> {
-        input.expect_version(VERSION, "a transfer")?;
-        let verdict = match input.read::<u8>()? {
+impl Decode for LeaderTransferResponse {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        Ok(match input.read::<u8>()? {
             0 => Self::Done,
             1 => Self::NotHere,
             2 => Self::Refused(LeaderTransferRefusal::JointConsensus),
-            3 => Self::Refused(LeaderTransferRefusal::NotVoter { voters: LIST32.get(&mut input)? }),
+            3 => Self::Refused(LeaderTransferRefusal::NotVoter { voters: LIST32.get(input)? }),
             4 => Self::Refused(LeaderTransferRefusal::Unreachable),
             5 => Self::Refused(LeaderTransferRefusal::Lagging { entries: input.read()? }),
             6 => match input.read::<u8>()? {
@@ -253,10 +248,8 @@ impl LeaderTransferResponse {
                 other => return Err(DecodeError::Invalid(format!("a standing of {other}"))),
             },
             7 => Self::Refused(LeaderTransferRefusal::JustStarted),
-            8 => Self::TimedOut(NODE_OR_ZERO.get(&mut input)?),
+            8 => Self::TimedOut(NODE_OR_ZERO.get(input)?),
             other => return Err(DecodeError::Invalid(format!("a verdict of kind {other}"))),
-        };
-        input.expect_end()?;
-        Ok(verdict)
+        })
     }
 }

@@ -1,9 +1,8 @@
 //! The memory limit. The cluster chooses the eviction policy, each node says how much must go, and
 //! each shard's leader evicts. See [`crate::replica::write::eviction`].
 
-use bytes::Bytes;
+use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::RestoreFence;
@@ -14,7 +13,11 @@ use super::LocalReplicas;
 use crate::node::api::RequestRefusal;
 use crate::replica::Shard;
 use crate::replica::write::capacity::ReplicaGrowthBudget;
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::call::PeerCall;
+use crate::transport::frame::PeerRequestKind;
+
+/// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
+pub(crate) const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
 
 /// The fraction, as a divisor, by which a node may exceed its limit while remote leaders evict.
 const OVERSHOOT_DIVISOR: u64 = 8;
@@ -84,25 +87,17 @@ impl LocalReplicas {
         if leader == Some(self.ctx.node_id()) {
             shard.record_node_memory_budget(self.ctx.node_id(), growth);
         } else if let Some(peer) = leader.and_then(|leader| self.ctx.transport().peer(leader)) {
-            let body = growth.to_bytes();
             // Repeated each second, so no answer is needed.
-            drop(peer.request(PeerRequestKind::Room, shard.group(), body));
+            drop(peer.call(MEMORY_BUDGET, shard.group(), &growth));
         }
     }
 
     /// Takes a peer's limit on the growth of a shard that is led here.
-    pub(crate) fn handle_memory_budget(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        body: Bytes,
-    ) -> Result<Bytes, PeerRequestRefusal> {
-        let growth = i64::from_bytes(body)?;
+    pub(crate) fn handle_memory_budget(&self, node: NodeId, group: GroupId, growth: i64) {
         if let Some(shard) = self.get_by_group(group) {
             shard.record_node_memory_budget(node, growth);
             shard.trigger_eviction_entry();
         }
-        Ok(Bytes::new())
     }
 
     /// Refuses a command that does not fit into memory, even with eviction.

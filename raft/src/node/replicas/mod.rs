@@ -40,7 +40,7 @@ use crate::transport::bootstrap::BootstrapClaim;
 use crate::transport::peer::PeerHandle;
 
 mod log_owners;
-mod memory;
+pub(crate) mod memory;
 pub mod snapshot;
 
 pub(crate) use log_owners::LogOwnerReplicaByGroup;

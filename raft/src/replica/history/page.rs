@@ -8,7 +8,7 @@
 
 use bytes::{Buf, Bytes};
 use steadfast_codec::types::{Database, Key, KeyHeader, LogPosition, Revision};
-use steadfast_codec::{ByteSource, DecodeError, Encode, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout, limits};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 
 /// Bytes of a record besides its operation and its key.
@@ -95,20 +95,22 @@ impl WatchEventPage {
         self.records.advance(length);
         Ok(Some(event))
     }
+}
 
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
-        (self.start, self.end).put(&mut out);
-        out.extend_from_slice(&self.records);
-        out.into()
+impl Encode for WatchEventPage {
+    fn put(&self, out: &mut impl ByteSink) {
+        (self.start, self.end).put(out);
+        out.put_raw(&self.records);
     }
+}
 
-    pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
-        let (start, end): (WatchEventCursor, WatchEventCursor) = bytes.read()?;
+impl Decode for WatchEventPage {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (start, end): (WatchEventCursor, WatchEventCursor) = input.read()?;
         if end < start {
             return Err(DecodeError::invalid("a page that ends before it starts"));
         }
-        let page = Self { start, end, records: bytes };
+        let page = Self { start, end, records: input.read_raw(input.remaining_bytes().len())? };
         let mut unchecked = page.clone();
         while unchecked.try_pop()?.is_some() {}
         Ok(page)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Database, Key, Revision};
+use steadfast_codec::{Decode, Encode};
 
 use super::page::EFFECTS;
 use super::*;
@@ -30,7 +31,9 @@ fn watch_history_returns_every_event_or_reports_a_gap() {
         all.extend((0..).map(|offset| WatchEventCursor { index, offset }).zip(events));
         // The mirror falls behind for a while.
         if !(10..70).contains(&index) {
-            mirror.append_page(&WatchEventPage::decode(history.read_page(mirror.end_cursor(), b"").encode()).unwrap());
+            mirror.append_page(
+                &WatchEventPage::from_bytes(history.read_page(mirror.end_cursor(), b"").to_bytes()).unwrap(),
+            );
         }
         for source in [&history, &mirror] {
             let held: usize = source.ring.lock().chunks.iter().map(|it| it.records.len()).sum();
@@ -58,7 +61,7 @@ fn watch_history_page_matches_golden_bytes() {
     let cursor = |index| [0, 0, 0, 0, 0, 0, 0, index, 0, 0, 0, 0];
     let record = b"\0\0\0\0\0\0\0\x04\x04\x03\0\x03SET1/4";
     let expected = [&cursor(2)[..], &cursor(3), &cursor(2), record].concat();
-    assert_eq!(history.read_page(WatchEventCursor::default(), b"").encode(), expected);
+    assert_eq!(history.read_page(WatchEventCursor::default(), b"").to_bytes(), expected);
 }
 
 #[test]
@@ -67,12 +70,12 @@ fn corrupt_watch_history_page_never_panics() {
     history.append_entry_events(0, &[sample_event(1), sample_event(2), sample_event(3)]);
     let mut random = StdRng::seed_from_u64(2);
     for _ in 0..crate::test_rounds(5_000) {
-        let mut bytes = history.read_page(WatchEventCursor::default(), b"").encode().to_vec();
+        let mut bytes = history.read_page(WatchEventCursor::default(), b"").to_bytes().to_vec();
         let at = random.random_range(0..bytes.len());
         bytes[at] = random.random();
         bytes.truncate(random.random_range(0..2 * bytes.len()));
-        if let Ok(mut page) = WatchEventPage::decode(bytes.clone().into()) {
-            assert_eq!(page.encode(), bytes);
+        if let Ok(mut page) = WatchEventPage::from_bytes(&bytes[..]) {
+            assert_eq!(page.to_bytes(), bytes);
             while page.pop().is_some() {
                 assert!(page.start <= page.end);
             }
@@ -86,7 +89,7 @@ fn events_of_the_longest_keys_keep_their_database_and_fit_into_frames() {
     let event = KeyEvent { key, ..sample_event(0) };
     let history = ShardEventHistory::new(WatchEventCursor::default(), limits::HISTORY_BYTES_MAX);
     history.append_entry_events(0, &vec![event.clone(); limits::HISTORY_CHUNK_EVENTS_MAX]);
-    let bytes = history.read_page(WatchEventCursor::default(), &[7]).encode();
+    let bytes = history.read_page(WatchEventCursor::default(), &[7]).to_bytes();
     assert!(bytes.len() < limits::FRAME_BYTES_MAX);
-    assert!(WatchEventPage::decode(bytes).unwrap().pop() == Some(event));
+    assert!(WatchEventPage::from_bytes(bytes).unwrap().pop() == Some(event));
 }

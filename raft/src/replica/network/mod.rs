@@ -1,5 +1,4 @@
-//! Raft RPCs over the connections to the other nodes: the client side for openraft, and the server side for the
-//! node's handler.
+//! Raft RPCs over the connections to the other nodes: the client side, for openraft. [`serve`] has the other.
 //!
 //! The error type decides what openraft does next: [`Unreachable`] makes it back off before retrying, [`Timeout`]
 //! and [`NetworkError`] do not. It gets the first when there is no connection, the second when a reply is late, and
@@ -19,39 +18,35 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::Stream;
+use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::impls::EmptyNode;
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::SnapshotOf;
-use openraft::{OptionalSend, Raft};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
-use steadfast_codec::{CustomFieldCodec, DecodeError};
+use steadfast_codec::{Decode, DecodeError, Encode};
 use tokio::time::Instant;
 
 use self::deferral::ReplicationDeferral;
-use super::read::read_index::ReadIndexResponse;
-use super::rpc::messages::{
-    AppendRange, AppendResponse, check_target, decode_request, decode_response, encode_request, encode_response,
-};
+use super::rpc::messages::{APPEND, AppendRange, PRE_VOTE, RaftCall, RaftRequest, RaftResponse, TRANSFER_LEADER, VOTE};
 use super::snapshots::snapshot_data::SnapshotData;
 use super::types::{OpenraftTypeConfig, RaftVote};
-use crate::replica::rpc::RaftWireFormat;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::sys::runtime::watch;
 use crate::transport::PeerTransport;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
-use crate::transport::link::{PeerResponseError, PendingPeerResponse, RequestNotSent};
+use crate::transport::call::PeerCallError;
+use crate::transport::link::{PeerResponseError, RequestNotSent};
+use crate::transport::peer::PeerHandle;
 
 mod deferral;
+pub(crate) mod serve;
 mod snapshot;
 mod stream;
 
@@ -220,33 +215,33 @@ impl ReplicaLink {
         Ok(response)
     }
 
-    /// Asks the other replica, a leader, for a read index. `None`: it gives none.
-    pub(crate) async fn request_read_index(&self) -> Option<ReadIndexResponse> {
-        let sent = self.enqueue_request(PeerRequestKind::ReadIndex, encode_request(self.to, &())).ok()?;
-        decode_response(sent.await.ok()?).ok()
-    }
-
-    fn enqueue_request(&self, kind: PeerRequestKind, body: Bytes) -> Result<PendingPeerResponse, RequestNotSent> {
+    fn peer(&self) -> Result<PeerHandle, RequestNotSent> {
         let node = self.to.node();
-        let peer = self.network.transport.peer(node).ok_or(RequestNotSent::NotConnected { node })?;
-        peer.request(kind, self.network.group, body)
+        self.network.transport.peer(node).ok_or(RequestNotSent::NotConnected { node })
     }
 
-    async fn call<M, A>(
+    /// Sends a message to the other replica, and returns its answer.
+    pub(crate) async fn call<Message, Answer>(
         &self,
-        (kind, action): (PeerRequestKind, RPCTypes),
-        message: &M,
-        reply_timeout: Duration,
-    ) -> Result<A, RPCError<OpenraftTypeConfig>>
+        call: RaftCall<Message, Answer>,
+        message: Message,
+    ) -> Result<Answer, PeerCallError>
     where
-        RaftWireFormat: CustomFieldCodec<M> + CustomFieldCodec<A>,
+        RaftRequest<Message>: Encode + Decode,
+        RaftResponse<Answer>: Encode + Decode,
     {
-        let sent = self.enqueue_request(kind, encode_request(self.to, message));
-        let waiting = sent.map_err(|error| unreachable_error(&error))?;
-        let response = tokio::time::timeout(reply_timeout, waiting).await;
-        let response =
-            response.map_err(|_late| self.timeout_error(action, reply_timeout))?.map_err(no_response_error)?;
-        decode_response(response).map_err(malformed_reply_error)
+        let response = self.peer()?.call(call, self.network.group, &RaftRequest { to: self.to, message });
+        Ok(response.await?.0)
+    }
+
+    fn rpc_error(&self, action: RPCTypes, error: PeerCallError) -> RPCError<OpenraftTypeConfig> {
+        match error {
+            PeerCallError::Unanswered(error) => no_response_error(error),
+            PeerCallError::TimedOut { timeout, .. } => self.timeout_error(action, timeout),
+            PeerCallError::NotSent(_) | PeerCallError::OldRelease { .. } | PeerCallError::Malformed { .. } => {
+                unreachable_error(&error)
+            }
+        }
     }
 
     fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> RPCError<OpenraftTypeConfig> {
@@ -264,9 +259,9 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         option: RPCOption,
     ) -> AppendEntriesStreamResult {
         self.network.record_announced_commit(&rpc);
-        let what = (PeerRequestKind::Append, RPCTypes::AppendEntries);
-        let response = self.call(what, &rpc, stream::reply_timeout(&rpc, &option)).await?;
-        AppendRange::of(&rpc).result_of(response).map_err(malformed_reply_error)
+        let (range, call) = (AppendRange::of(&rpc), APPEND.timeout(stream::reply_timeout(&rpc, &option)));
+        let response = self.call(call, rpc).await.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
+        range.result_of(response).map_err(malformed_reply_error)
     }
 
     fn stream_append<'s, S>(
@@ -292,7 +287,7 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         rpc: VoteRequest<OpenraftTypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
-        self.call((PeerRequestKind::Vote, RPCTypes::Vote), &rpc, option.soft_ttl()).await
+        self.call(VOTE.timeout(option.soft_ttl()), rpc).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))
     }
 
     async fn pre_vote(
@@ -300,7 +295,7 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         rpc: VoteRequest<OpenraftTypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
-        self.call((PeerRequestKind::PreVote, RPCTypes::Vote), &rpc, option.soft_ttl()).await
+        self.call(PRE_VOTE.timeout(option.soft_ttl()), rpc).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))
     }
 
     async fn transfer_leader(
@@ -308,8 +303,8 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
         req: TransferLeaderRequest<OpenraftTypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>> {
-        let what = (PeerRequestKind::TransferLeader, RPCTypes::TransferLeader);
-        self.call(what, &req, option.soft_ttl()).await
+        let response = self.call(TRANSFER_LEADER.timeout(option.soft_ttl()), req).await;
+        response.map_err(|error| self.rpc_error(RPCTypes::TransferLeader, error))
     }
 
     async fn full_snapshot(
@@ -325,92 +320,6 @@ impl RaftNetworkV2<OpenraftTypeConfig> for ReplicaLink {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => sent,
         }
-    }
-}
-
-/// Handles a vote, pre-vote or leader transfer request.  The first poll decodes and submits the request, so requests
-/// polled in arrival order are processed in that order.
-pub(crate) async fn handle_election_rpc<SM>(
-    raft: &Raft<OpenraftTypeConfig, SM>,
-    kind: PeerRequestKind,
-    body: Bytes,
-) -> Result<Bytes, PeerRequestRefusal>
-where
-    SM: RaftStateMachine<OpenraftTypeConfig>,
-{
-    match kind {
-        PeerRequestKind::Vote => encode_raft_response(raft.vote(decode_and_check_recipient(raft, body)?).await),
-        PeerRequestKind::PreVote => encode_raft_response(raft.pre_vote(decode_and_check_recipient(raft, body)?).await),
-        PeerRequestKind::TransferLeader => {
-            let response = raft.handle_transfer_leader(decode_and_check_recipient(raft, body)?).await;
-            encode_raft_response(response.map_err(RaftError::Fatal))
-        }
-        PeerRequestKind::Append
-        | PeerRequestKind::SnapshotBegin
-        | PeerRequestKind::SnapshotChunk
-        | PeerRequestKind::SnapshotFinish
-        | PeerRequestKind::SnapshotManifest
-        | PeerRequestKind::SnapshotPull
-        | PeerRequestKind::Forward
-        | PeerRequestKind::Confirm
-        | PeerRequestKind::ReadIndex
-        | PeerRequestKind::Transfer
-        | PeerRequestKind::Exchange
-        | PeerRequestKind::Sightings
-        | PeerRequestKind::Need
-        | PeerRequestKind::Publish
-        | PeerRequestKind::Listeners
-        | PeerRequestKind::Room
-        | PeerRequestKind::History
-        | PeerRequestKind::NotifyFlags
-        | PeerRequestKind::Script
-        | PeerRequestKind::Cursor
-        | PeerRequestKind::View
-        | PeerRequestKind::StateHash
-        | PeerRequestKind::ProbeHistory
-        | PeerRequestKind::Inspect
-        | PeerRequestKind::RedisClients
-        | PeerRequestKind::Claim
-        | PeerRequestKind::Release
-        | PeerRequestKind::InitializeGroup => {
-            let text = format!("{kind:?} is not for a replica alone");
-            Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text))
-        }
-    }
-}
-
-/// Handles an append, if `admit` reserves space for its entries. A heartbeat needs none.
-pub(crate) async fn handle_append_entries<SM, R>(
-    raft: &Raft<OpenraftTypeConfig, SM>,
-    body: Bytes,
-    admit: impl FnOnce(u64) -> Result<R, PeerRequestRefusal>,
-) -> Result<Bytes, PeerRequestRefusal>
-where
-    SM: RaftStateMachine<OpenraftTypeConfig>,
-{
-    let bytes = body.len() as u64;
-    let request: AppendEntriesRequest<OpenraftTypeConfig> = decode_and_check_recipient(raft, body)?;
-    let _room = if request.entries.is_empty() { None } else { Some(admit(bytes)?) };
-    encode_raft_response(raft.append_entries(request).await.map(AppendResponse::from))
-}
-
-fn decode_and_check_recipient<M, SM>(raft: &Raft<OpenraftTypeConfig, SM>, body: Bytes) -> Result<M, PeerRequestRefusal>
-where
-    RaftWireFormat: CustomFieldCodec<M>,
-    SM: RaftStateMachine<OpenraftTypeConfig>,
-{
-    let (to, message) = decode_request(body)?;
-    check_target(to, ReplicaId(*raft.node_id()))?;
-    Ok(message)
-}
-
-fn encode_raft_response<M>(response: Result<M, RaftError<OpenraftTypeConfig>>) -> Result<Bytes, PeerRequestRefusal>
-where
-    RaftWireFormat: CustomFieldCodec<M>,
-{
-    match response {
-        Ok(message) => Ok(encode_response(&message)),
-        Err(error) => Err(PeerRequestRefusal::new(PeerRefusalReason::Halted, error.to_string())),
     }
 }
 

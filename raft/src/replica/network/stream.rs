@@ -51,10 +51,9 @@ use super::{
     AppendEntriesStreamResult, ReplicaLink, SequenceNumberedInstant, malformed_reply_error, no_response_error,
     unreachable_error,
 };
-use crate::replica::rpc::messages::{AppendRange, decode_response, encode_request};
+use crate::replica::rpc::messages::{APPEND, AppendRange, RaftRequest};
 use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 use crate::sys::runtime::watch;
-use crate::transport::frame::PeerRequestKind;
 use crate::transport::link::{PendingPeerResponse, RequestNotSent};
 
 /// How long a request waits before it tries a full queue again.
@@ -196,7 +195,8 @@ where
     fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), RPCError<OpenraftTypeConfig>> {
         while self.sent.len() < APPENDS_INFLIGHT_MAX && self.sent_bytes < self.window_bytes {
             let Poll::Ready(Some(request)) = self.poll_next_request(cx) else { break };
-            match self.route.enqueue_request(PeerRequestKind::Append, request.body.clone()) {
+            let group = self.route.network.group;
+            match self.route.peer().and_then(|peer| peer.request(APPEND.kind, group, request.body.clone())) {
                 Ok(waiting) => self.track_sent(request, waiting),
                 Err(RequestNotSent::QueueFull { .. }) => {
                     self.blocked = Some((request, Box::pin(sleep(QUEUE_FULL_PAUSE))));
@@ -244,7 +244,7 @@ where
         let Some(mut request) = ready!(self.poll_next_delaying_empty(cx)) else { return Poll::Ready(None) };
         self.defer_if_busy(&mut request);
         self.sent_commit = request.leader_commit.or(self.sent_commit);
-        Poll::Ready(Some(self.encode(&request)))
+        Poll::Ready(Some(self.encode(request)))
     }
 
     /// Defers the commit index of a request and the entries after it, as far as they can be.
@@ -303,15 +303,15 @@ where
         Poll::Ready(self.held.take())
     }
 
-    fn encode(&self, request: &AppendEntriesRequest<OpenraftTypeConfig>) -> InflightAppend {
-        self.route.network.record_announced_commit(request);
+    fn encode(&self, request: AppendEntriesRequest<OpenraftTypeConfig>) -> InflightAppend {
+        self.route.network.record_announced_commit(&request);
         InflightAppend {
-            body: encode_request(self.route.to, request),
             vote: types::from_raft_vote(&request.vote),
             created_at: self.route.network.ack_times().now(),
-            range: AppendRange::of(request),
-            reply_timeout: reply_timeout(request, &self.option),
+            range: AppendRange::of(&request),
+            reply_timeout: reply_timeout(&request, &self.option),
             inflight_bytes: 0,
+            body: APPEND.encode_request(&RaftRequest { to: self.route.to, message: request }),
         }
     }
 
@@ -343,6 +343,9 @@ where
 
 impl InflightAppend {
     fn decode_response(&self, body: Bytes) -> AppendEntriesStreamResult {
-        decode_response(body).and_then(|response| self.range.result_of(response)).map_err(malformed_reply_error)
+        APPEND
+            .decode_response(body)
+            .and_then(|response| self.range.result_of(response.0))
+            .map_err(malformed_reply_error)
     }
 }

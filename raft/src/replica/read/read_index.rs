@@ -44,7 +44,6 @@
 //! read retries until its deadline. A replica that has not reached the index by then fails the read, as does one
 //! that has halted.
 
-use bytes::Bytes;
 use steadfast_codec::layout;
 use steadfast_codec::types::{LogTime, NodeId, Revision};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -56,8 +55,10 @@ use crate::replica::lookup::{ReadQuery, ShardReadError};
 use crate::replica::machine::ApplyProgress;
 use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 use crate::replica::rpc::RaftWireFormat;
-use crate::replica::rpc::messages::{check_target, decode_request, encode_response};
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use crate::replica::rpc::messages::{RaftCall, raft_call};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+
+pub(crate) const READ_INDEX: RaftCall<(), ReadIndexResponse> = raft_call(PeerRequestKind::ReadIndex);
 
 /// A leader's reply to a read index request.
 ///
@@ -161,7 +162,7 @@ impl Shard {
                 return self.local_read_index().await;
             }
             let route = self.inner.network.link_to(leader);
-            timeout(self.inner.timers.election_max, route.request_read_index()).await.ok()?
+            route.call(READ_INDEX.timeout(self.inner.timers.election_max), ()).await.ok()
         };
         tokio::select! {
             biased;
@@ -170,14 +171,12 @@ impl Shard {
         }
     }
 
-    pub(crate) async fn handle_read_index(&self, from: NodeId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let (to, ()) = decode_request(body)?;
-        check_target(to, self.replica_id())?;
+    pub(crate) async fn handle_read_index(self, from: NodeId) -> Result<ReadIndexResponse, PeerRequestRefusal> {
         let refuse =
             || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "this replica could not confirm its leadership");
         let response = self.local_read_index().await.ok_or_else(refuse)?;
         self.inner.network.announce_commit_to(from, response.index);
-        Ok(encode_response(&response))
+        Ok(response)
     }
 
     /// Returns the index and time required by a read that arrived before the call.

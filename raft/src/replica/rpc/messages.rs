@@ -1,4 +1,4 @@
-//! Raft's requests and answers as bodies of frames. The bytes are described in [`super`].
+//! Raft's calls, with their requests and answers. The bytes are described in [`super`].
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -7,15 +7,53 @@ use openraft::raft::{
 };
 use steadfast_codec::types::ReplicaId;
 use steadfast_codec::{
-    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, OptionalValueCodec, ValueWithCodec, layout,
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, OptionalValueCodec, layout, limits,
 };
 
 use super::RaftWireFormat;
 use crate::replica::types::{OpenraftTypeConfig, RaftLogId, RaftVote};
 use crate::snapshot::SnapshotManifest;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::call::PeerCall;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
-const VERSION: u8 = 1;
+/// A call from one replica of a group to another.
+pub(crate) type RaftCall<Message, Answer> = PeerCall<RaftRequest<Message>, RaftResponse<Answer>>;
+
+pub(crate) const APPEND: RaftCall<AppendEntriesRequest<OpenraftTypeConfig>, AppendResponse> =
+    raft_call(PeerRequestKind::Append);
+pub(crate) const VOTE: RaftCall<VoteRequest<OpenraftTypeConfig>, VoteResponse<OpenraftTypeConfig>> =
+    raft_call(PeerRequestKind::Vote);
+pub(crate) const PRE_VOTE: RaftCall<VoteRequest<OpenraftTypeConfig>, VoteResponse<OpenraftTypeConfig>> =
+    raft_call(PeerRequestKind::PreVote);
+pub(crate) const TRANSFER_LEADER: RaftCall<
+    TransferLeaderRequest<OpenraftTypeConfig>,
+    TransferLeaderResponse<OpenraftTypeConfig>,
+> = raft_call(PeerRequestKind::TransferLeader);
+pub(crate) const SNAPSHOT_BEGIN: RaftCall<SnapshotBeginRequest, ()> =
+    raft_call(PeerRequestKind::SnapshotBegin).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
+pub(crate) const SNAPSHOT_CHUNK: RaftCall<SnapshotChunkPush, ()> =
+    raft_call(PeerRequestKind::SnapshotChunk).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
+pub(crate) const SNAPSHOT_FINISH: RaftCall<SnapshotFinishRequest, SnapshotResponse<OpenraftTypeConfig>> =
+    raft_call(PeerRequestKind::SnapshotFinish).timeout(limits::INSTALL_RESPONSE_TIMEOUT);
+
+pub(crate) const fn raft_call<Message, Answer>(kind: PeerRequestKind) -> RaftCall<Message, Answer>
+where
+    RaftRequest<Message>: Encode + Decode,
+    RaftResponse<Answer>: Encode + Decode,
+{
+    PeerCall::new(kind).version(1)
+}
+
+/// A Raft message, and the replica that it is for.
+#[derive(Debug)]
+pub(crate) struct RaftRequest<Message> {
+    pub(crate) to: ReplicaId,
+    pub(crate) message: Message,
+}
+
+/// A replica's answer to a Raft message. The wrapper gives openraft's types an encoding.
+#[derive(Debug)]
+pub(crate) struct RaftResponse<Answer>(pub(crate) Answer);
 
 /// A follower's answer to an append. It names no position, because the leader knows those of its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,22 +126,6 @@ pub struct SnapshotFinishRequest {
     pub transfer: u64,
 }
 
-/// Returns the body of a request to the replica `to`.
-pub(crate) fn encode_request<M>(to: ReplicaId, message: &M) -> Bytes
-where
-    RaftWireFormat: CustomFieldCodec<M>,
-{
-    (VERSION, to, ValueWithCodec(RaftWireFormat, message)).to_bytes()
-}
-
-pub(crate) fn decode_request<M>(mut body: Bytes) -> Result<(ReplicaId, M), DecodeError>
-where
-    RaftWireFormat: CustomFieldCodec<M>,
-{
-    body.expect_version(VERSION, "a Raft request")?;
-    Ok((body.read()?, RaftWireFormat.decode(body)?))
-}
-
 /// Rejects a request addressed to a former replica rather than the local one.
 pub(crate) fn check_target(to: ReplicaId, here: ReplicaId) -> Result<(), PeerRequestRefusal> {
     if to != here {
@@ -113,19 +135,41 @@ pub(crate) fn check_target(to: ReplicaId, here: ReplicaId) -> Result<(), PeerReq
     Ok(())
 }
 
-pub(crate) fn encode_response<M>(message: &M) -> Bytes
+impl<Message> Encode for RaftRequest<Message>
 where
-    RaftWireFormat: CustomFieldCodec<M>,
+    RaftWireFormat: CustomFieldCodec<Message>,
 {
-    (VERSION, ValueWithCodec(RaftWireFormat, message)).to_bytes()
+    fn put(&self, out: &mut impl ByteSink) {
+        self.to.put(out);
+        RaftWireFormat.put(&self.message, out);
+    }
 }
 
-pub(crate) fn decode_response<M>(mut body: Bytes) -> Result<M, DecodeError>
+impl<Message> Decode for RaftRequest<Message>
 where
-    RaftWireFormat: CustomFieldCodec<M>,
+    RaftWireFormat: CustomFieldCodec<Message>,
 {
-    body.expect_version(VERSION, "a Raft response")?;
-    RaftWireFormat.decode(body)
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        Ok(Self { to: input.read()?, message: RaftWireFormat.get(input)? })
+    }
+}
+
+impl<Answer> Encode for RaftResponse<Answer>
+where
+    RaftWireFormat: CustomFieldCodec<Answer>,
+{
+    fn put(&self, out: &mut impl ByteSink) {
+        RaftWireFormat.put(&self.0, out);
+    }
+}
+
+impl<Answer> Decode for RaftResponse<Answer>
+where
+    RaftWireFormat: CustomFieldCodec<Answer>,
+{
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        RaftWireFormat.get(input).map(Self)
+    }
 }
 
 const LOG_ID: OptionalValueCodec<RaftWireFormat> = OptionalValueCodec(RaftWireFormat);
@@ -201,3 +245,37 @@ layout!(enum TransferLeaderError<OpenraftTypeConfig> as RaftWireFormat, "respons
     1 => VoteChanged { expected: RaftWireFormat, actual: RaftWireFormat },
     2 => LogNotFlushed { expected: LOG_ID, actual: LOG_ID },
 });
+
+/// The bodies of any Raft call, for tests that play a peer. The bytes do not depend on the call's kind.
+#[cfg(test)]
+pub(crate) mod bodies {
+    use super::*;
+
+    pub(crate) fn encode_request<M: Clone>(to: ReplicaId, message: &M) -> Bytes
+    where
+        RaftWireFormat: CustomFieldCodec<M>,
+    {
+        raft_call::<M, M>(APPEND.kind).encode_request(&RaftRequest { to, message: message.clone() })
+    }
+
+    pub(crate) fn decode_request<M>(body: Bytes) -> Result<(ReplicaId, M), DecodeError>
+    where
+        RaftWireFormat: CustomFieldCodec<M>,
+    {
+        raft_call::<M, M>(APPEND.kind).decode_request(body).map(|request| (request.to, request.message))
+    }
+
+    pub(crate) fn encode_response<M: Clone>(message: &M) -> Bytes
+    where
+        RaftWireFormat: CustomFieldCodec<M>,
+    {
+        raft_call::<M, M>(APPEND.kind).encode_response(&RaftResponse(message.clone()))
+    }
+
+    pub(crate) fn decode_response<M>(body: Bytes) -> Result<M, DecodeError>
+    where
+        RaftWireFormat: CustomFieldCodec<M>,
+    {
+        raft_call::<M, M>(APPEND.kind).decode_response(body).map(|response| response.0)
+    }
+}

@@ -176,6 +176,7 @@ mod tests {
     use proptest::prelude::*;
     use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReplicaId, ShardId, Vote};
 
+    use super::messages::bodies::*;
     use super::messages::*;
     use super::*;
 
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_request_round_trips<M: std::fmt::Debug>(message: &M)
+    fn assert_request_round_trips<M: Clone + std::fmt::Debug>(message: &M)
     where
         RaftWireFormat: CustomFieldCodec<M>,
     {
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_response_round_trips<M: std::fmt::Debug>(message: &M)
+    fn assert_response_round_trips<M: Clone + std::fmt::Debug>(message: &M)
     where
         RaftWireFormat: CustomFieldCodec<M>,
     {

@@ -10,18 +10,23 @@
 //!   chunk     1 | to u64 | log id | number u64                  answered by the chunk
 //! ```
 
-use bytes::Bytes;
-use steadfast_codec::types::{GroupId, LogPosition, ReplicaId};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layout, limits};
+use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
 
 use super::ShardSnapshots;
 use super::snapshot_data::SnapshotData;
 use crate::replica::Shard;
 use crate::replica::rpc::RaftWireFormat;
-use crate::replica::rpc::messages::{check_target, decode_request, decode_response, encode_request, encode_response};
+use crate::replica::rpc::messages::{RaftCall, RaftRequest, RaftResponse, raft_call};
 use crate::snapshot::{SnapshotError, SnapshotManifest};
+use crate::transport::call::{PeerCallError, RawBody};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::peer::PeerHandle;
+
+pub(crate) const FETCH_MANIFEST: RaftCall<FetchManifestRequest, SnapshotManifest> =
+    raft_call(PeerRequestKind::SnapshotManifest).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
+pub(crate) const FETCH_CHUNK: RaftCall<FetchChunkRequest, RawBody> =
+    raft_call(PeerRequestKind::SnapshotPull).timeout(limits::CHUNK_RESPONSE_TIMEOUT);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FetchManifestRequest {
@@ -36,14 +41,12 @@ pub(crate) struct FetchChunkRequest {
     pub number: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FetchChunkResponse(pub Bytes);
-
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotFetchError {
-    /// The peer was unreachable, silent, or refused.
     #[error("{0}")]
-    Peer(String),
+    Peer(#[from] PeerCallError),
+    #[error("{node} offers {position}, which is too old")]
+    TooOld { node: NodeId, position: LogPosition },
     #[error("{0}")]
     Snapshot(#[from] SnapshotError),
 }
@@ -51,13 +54,13 @@ pub(crate) enum SnapshotFetchError {
 layout!(struct FetchManifestRequest as RaftWireFormat { at_least });
 layout!(struct FetchChunkRequest as RaftWireFormat { position, number });
 
-impl CustomFieldCodec<FetchChunkResponse> for RaftWireFormat {
-    fn put(&self, chunk: &FetchChunkResponse, out: &mut impl ByteSink) {
-        out.put_raw(&chunk.0);
+impl CustomFieldCodec<RawBody> for RaftWireFormat {
+    fn put(&self, chunk: &RawBody, out: &mut impl ByteSink) {
+        chunk.put(out);
     }
 
-    fn get(&self, input: &mut impl ByteSource) -> Result<FetchChunkResponse, DecodeError> {
-        input.read_raw(input.remaining_bytes().len()).map(FetchChunkResponse)
+    fn get(&self, input: &mut impl ByteSource) -> Result<RawBody, DecodeError> {
+        input.read()
     }
 }
 
@@ -70,20 +73,20 @@ pub(crate) async fn fetch_snapshot(
     at_least: Option<LogPosition>,
 ) -> Result<LogPosition, SnapshotFetchError> {
     let group = snapshots.group();
-    let ask = encode_request(to, &FetchManifestRequest { at_least });
-    let manifest: SnapshotManifest = send_fetch_request(peer, PeerRequestKind::SnapshotManifest, group, ask).await?;
+    let message = FetchManifestRequest { at_least };
+    let RaftResponse(manifest) = peer.call(FETCH_MANIFEST, group, &RaftRequest { to, message }).await?;
     let position = manifest.position;
     if manifest.group != group || Some(position) < at_least {
-        return Err(SnapshotFetchError::Peer(format!("{} offers {position}, which is too old", peer.node_id())));
+        return Err(SnapshotFetchError::TooOld { node: peer.node_id(), position });
     }
     let mut writer = snapshots.begin_receive(position).await.map_err(SnapshotError::Io)?;
     for number in 0..manifest.chunks {
-        let ask = encode_request(to, &FetchChunkRequest { position, number });
-        let bytes = match send_fetch_request(peer, PeerRequestKind::SnapshotPull, group, ask).await {
-            Ok(FetchChunkResponse(bytes)) => bytes,
+        let message = FetchChunkRequest { position, number };
+        let bytes = match peer.call(FETCH_CHUNK, group, &RaftRequest { to, message }).await {
+            Ok(RaftResponse(RawBody(bytes))) => bytes,
             Err(error) => {
                 snapshots.abort_receive(writer).await;
-                return Err(error);
+                return Err(error.into());
             }
         };
         writer = snapshots.append_chunk(writer, bytes).await.map_err(SnapshotError::Io)?;
@@ -92,44 +95,22 @@ pub(crate) async fn fetch_snapshot(
     Ok(position)
 }
 
-async fn send_fetch_request<A>(
-    peer: &PeerHandle,
-    kind: PeerRequestKind,
-    group: GroupId,
-    body: Bytes,
-) -> Result<A, SnapshotFetchError>
-where
-    RaftWireFormat: CustomFieldCodec<A>,
-{
-    let waiting = peer.request(kind, group, body).map_err(|error| SnapshotFetchError::Peer(error.to_string()))?;
-    let response = match tokio::time::timeout(limits::CHUNK_RESPONSE_TIMEOUT, waiting).await {
-        Ok(response) => response.map_err(|error| SnapshotFetchError::Peer(error.to_string()))?,
-        Err(_elapsed) => return Err(SnapshotFetchError::Peer(format!("{} did not respond", peer.node_id()))),
-    };
-    decode_response(response).map_err(|error| SnapshotFetchError::Peer(error.to_string()))
-}
-
 impl Shard {
-    pub(crate) async fn handle_snapshot_fetch(
-        &self,
-        kind: PeerRequestKind,
-        body: Bytes,
-    ) -> Result<Bytes, PeerRequestRefusal> {
-        if kind == PeerRequestKind::SnapshotManifest {
-            let (to, FetchManifestRequest { at_least }) = decode_request(body)?;
-            check_target(to, self.replica_id())?;
-            let data = self.get_or_take_snapshot_covering(at_least).await?;
-            let manifest = data.manifest().clone();
-            *self.inner.served_snapshot.lock().await = Some(data);
-            return Ok(encode_response(&manifest));
-        }
-        let (to, FetchChunkRequest { position, number }) = decode_request(body)?;
-        check_target(to, self.replica_id())?;
+    pub(crate) async fn handle_fetch_manifest(
+        self,
+        request: FetchManifestRequest,
+    ) -> Result<SnapshotManifest, PeerRequestRefusal> {
+        let data = self.get_or_take_snapshot_covering(request.at_least).await?;
+        let manifest = data.manifest().clone();
+        *self.inner.served_snapshot.lock().await = Some(data);
+        Ok(manifest)
+    }
+
+    pub(crate) async fn handle_fetch_chunk(self, request: FetchChunkRequest) -> Result<RawBody, PeerRequestRefusal> {
         let served = self.inner.served_snapshot.lock().await.clone();
-        let served = served.filter(|data| data.manifest().position == position);
+        let served = served.filter(|data| data.manifest().position == request.position);
         let data = served.ok_or_else(|| fetch_refusal("that snapshot is no longer offered; request a new one"))?;
-        let chunk = data.read_chunk(number).await.map_err(|error| fetch_refusal(error.to_string()))?;
-        Ok(encode_response(&FetchChunkResponse(chunk)))
+        data.read_chunk(request.number).await.map(RawBody).map_err(|error| fetch_refusal(error.to_string()))
     }
 
     /// Returns a snapshot that reaches `at_least`, a new one if none does yet.
@@ -157,9 +138,11 @@ fn fetch_refusal(text: impl Into<String>) -> PeerRequestRefusal {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{LeaderTerm, NodeId};
+    use bytes::Bytes;
+    use steadfast_codec::types::LeaderTerm;
 
     use super::*;
+    use crate::replica::rpc::messages::bodies::*;
 
     #[test]
     fn snapshot_fetch_messages_match_golden_bytes() {
@@ -176,8 +159,8 @@ mod tests {
         assert_eq!(chunk[..], [&head[..], &at, &[0, 0, 0, 0, 0, 0, 0, 9]].concat());
         let asked = decode_request::<FetchChunkRequest>(chunk).expect("it was encoded");
         assert_eq!(asked, (to, FetchChunkRequest { position, number: 9 }));
-        let response = encode_response(&FetchChunkResponse(Bytes::from_static(b"bytes")));
+        let response = encode_response(&RawBody(Bytes::from_static(b"bytes")));
         assert_eq!(response[..], *b"\x01bytes");
-        assert_eq!(decode_response::<FetchChunkResponse>(response).expect("it was encoded").0, b"bytes"[..]);
+        assert_eq!(decode_response::<RawBody>(response).expect("it was encoded").0, b"bytes"[..]);
     }
 }

@@ -9,20 +9,17 @@
 //! A snapshot is installed only if the log lacks its last entry. Otherwise it counts as a heartbeat that commits that
 //! entry, so the replica keeps its state and the history of its events.
 
-use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::storage::Snapshot;
 use steadfast_codec::types::LogPosition;
 
 use crate::replica::Shard;
-use crate::replica::rpc::messages::{
-    SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest, check_target, decode_request, encode_response,
-};
+use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
 use crate::replica::rpc::snapshot_meta;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote, to_raft_log_id};
 use crate::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
 use crate::sys::runtime;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 /// The incoming transfer, if any. A new one replaces a stalled one.
 #[derive(Debug, Default)]
@@ -41,34 +38,7 @@ struct IncomingSnapshotTransfer {
 }
 
 impl Shard {
-    pub(crate) async fn handle_snapshot_message(
-        &self,
-        kind: PeerRequestKind,
-        body: Bytes,
-    ) -> Result<Bytes, PeerRequestRefusal> {
-        if kind == PeerRequestKind::SnapshotBegin {
-            let (to, begin) = decode_request(body)?;
-            check_target(to, self.replica_id())?;
-            self.handle_snapshot_begin(begin).await?;
-            return Ok(encode_response(&()));
-        }
-        if kind == PeerRequestKind::SnapshotChunk {
-            let (to, chunk) = decode_request(body)?;
-            check_target(to, self.replica_id())?;
-            self.handle_snapshot_chunk(chunk).await?;
-            return Ok(encode_response(&()));
-        }
-        let (to, finish) = decode_request(body)?;
-        check_target(to, self.replica_id())?;
-        // In a task of its own: the connection may break, and this handler with it, while openraft
-        // installs; the slot must stay taken until it is done.
-        let shard = self.clone();
-        let finished = runtime::spawn(async move { shard.handle_snapshot_finish(finish).await }).await;
-        let response = finished.map_err(|error| snapshot_refusal(&error))??;
-        Ok(encode_response(&response))
-    }
-
-    async fn handle_snapshot_begin(&self, begin: SnapshotBeginRequest) -> Result<(), PeerRequestRefusal> {
+    pub(crate) async fn handle_snapshot_begin(self, begin: SnapshotBeginRequest) -> Result<(), PeerRequestRefusal> {
         let mut transfer = self.inner.incoming_snapshot.transfer.lock().await;
         // Abandon a stalled transfer first: its writer deletes what it wrote, and the next attempt
         // is usually for the same position.
@@ -88,7 +58,7 @@ impl Shard {
         Ok(())
     }
 
-    async fn handle_snapshot_chunk(&self, chunk: SnapshotChunkPush) -> Result<(), PeerRequestRefusal> {
+    pub(crate) async fn handle_snapshot_chunk(self, chunk: SnapshotChunkPush) -> Result<(), PeerRequestRefusal> {
         let mut slot = self.inner.incoming_snapshot.transfer.lock().await;
         let transfer = current_transfer(&mut slot, chunk.transfer)?;
         if chunk.number != transfer.tally.chunk_count() {
@@ -103,7 +73,17 @@ impl Shard {
         Ok(())
     }
 
-    async fn handle_snapshot_finish(
+    pub(crate) async fn handle_snapshot_finish(
+        self,
+        finish: SnapshotFinishRequest,
+    ) -> Result<SnapshotResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
+        // In a task of its own: the connection may break, and this handler with it, while openraft
+        // installs; the slot must stay taken until it is done.
+        let installed = runtime::spawn(async move { self.publish_and_install(finish).await }).await;
+        installed.map_err(|error| snapshot_refusal(&error))?
+    }
+
+    async fn publish_and_install(
         &self,
         finish: SnapshotFinishRequest,
     ) -> Result<SnapshotResponse<OpenraftTypeConfig>, PeerRequestRefusal> {

@@ -1,15 +1,12 @@
 //! A follower that is sent a snapshot of entries that its log already has.
 
 use bytes::Bytes;
-use openraft::raft::SnapshotResponse;
 use steadfast_codec::types::{LeaderTerm, Vote};
 use steadfast_codec::{Encode, ValueWithCodec};
 
 use super::*;
 use crate::replica::rpc::RaftWireFormat;
-use crate::replica::rpc::messages::{
-    SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest, decode_response, encode_request,
-};
+use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkPush, SnapshotFinishRequest};
 use crate::replica::rpc::{PayloadKind, join_entry};
 use crate::replica::types::{RaftVote, to_raft_log_id, to_raft_vote};
 use crate::snapshot::SnapshotChunkHasher;
@@ -54,15 +51,12 @@ async fn send_snapshot(shard: &Shard, vote: RaftVote, index: u64) -> RaftVote {
     chunks.iter().for_each(|chunk| tally.add_chunk(chunk));
     let manifest =
         tally.to_manifest(GROUP, position_at(index), ValueWithCodec(RaftWireFormat, &content.membership).to_bytes());
-    let begin = encode_request(REPLICA, &SnapshotBeginRequest { transfer: 1, vote, manifest });
-    shard.handle_snapshot_message(PeerRequestKind::SnapshotBegin, begin).await.unwrap();
+    let begin = SnapshotBeginRequest { transfer: 1, vote, manifest };
+    shard.clone().handle_snapshot_begin(begin).await.unwrap();
     for (number, bytes) in (0..).zip(chunks) {
-        let chunk = encode_request(REPLICA, &SnapshotChunkPush { transfer: 1, number, bytes });
-        shard.handle_snapshot_message(PeerRequestKind::SnapshotChunk, chunk).await.unwrap();
+        shard.clone().handle_snapshot_chunk(SnapshotChunkPush { transfer: 1, number, bytes }).await.unwrap();
     }
-    let finish = encode_request(REPLICA, &SnapshotFinishRequest { transfer: 1 });
-    let response = shard.handle_snapshot_message(PeerRequestKind::SnapshotFinish, finish).await.unwrap();
-    decode_response::<SnapshotResponse<OpenraftTypeConfig>>(response).unwrap().vote
+    shard.clone().handle_snapshot_finish(SnapshotFinishRequest { transfer: 1 }).await.unwrap().vote
 }
 
 async fn wait_applied(shard: &Shard, index: u64) {

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::types::GroupId;
-use steadfast_codec::{ByteSource, Decode, Encode, layout, limits};
+use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{layout, limits};
 use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::script::{FCALL, FCALL_RO};
@@ -28,11 +28,12 @@ use steadfast_state::failure::Failure;
 use tokio::time::{Instant, timeout_at};
 
 use super::Commands;
-use crate::service::release::supports_cursor_frames;
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
-use crate::transport::link::PendingPeerResponse;
+use crate::transport::call::{PeerCall, PendingCall, Repeated};
+use crate::transport::frame::PeerRequestKind;
 
-const VERSION: u8 = 1;
+pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
+    PeerCall::new(PeerRequestKind::ScriptCache).since(ReleaseVersion::V0_3).request_version(1).timeout(PEER_TIMEOUT);
+
 /// How long a command waits for peers that do not answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longer scripts stay on their node: they would delay Raft's messages.
@@ -42,14 +43,14 @@ const ENTRY_OVERHEAD_BYTES: usize = 100;
 const SHA1_HEX_BYTES: usize = 40;
 
 #[derive(Clone, Debug)]
-struct CachedScript {
+pub(crate) struct CachedScript {
     /// Whether `SCRIPT LOAD` brought it. Its client may never send the text again, so others are evicted first.
     is_loaded: bool,
     text: Bytes,
 }
 
 #[derive(Debug)]
-enum ScriptRequest {
+pub(crate) enum ScriptRequest {
     Store(CachedScript),
     Fetch(Bytes),
     Flush,
@@ -119,16 +120,15 @@ impl ScriptCache {
         *self.0.lock() = ScriptCacheState::default();
     }
 
-    pub(crate) fn handle_peer_request(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        match ScriptRequest::from_versioned(body, VERSION, "a request about scripts")? {
+    /// Returns the script that a peer fetches, if the cache has it, and nothing for the other requests.
+    pub(crate) fn handle_peer_request(&self, request: ScriptRequest) -> Repeated<CachedScript> {
+        let mut found = None;
+        match request {
             ScriptRequest::Store(script) => drop(self.insert(&script)),
             ScriptRequest::Flush => self.clear(),
-            ScriptRequest::Fetch(hash) => {
-                let script = self.0.lock().get(&hash).filter(|it| it.text.len() <= SHARED_BYTES_MAX);
-                return Ok(script.map(|it| it.to_bytes()).unwrap_or_default());
-            }
+            ScriptRequest::Fetch(hash) => found = self.0.lock().get(&hash),
         }
-        Ok(Bytes::new())
+        Repeated(found.into_iter().filter(|script| script.text.len() <= SHARED_BYTES_MAX).collect())
     }
 }
 
@@ -141,14 +141,14 @@ impl Commands<'_> {
         // A known one is sent too, for peers that have restarted. Some clients load before every call, so no wait then.
         let sent = self.send_to_peers(&ScriptRequest::Store(script));
         if is_new {
-            wait_for_peers(sent).await;
+            sent.count().await;
         }
         Ok(hash)
     }
 
     /// Empties the cache on all reachable nodes.
     pub async fn flush_scripts(self) {
-        wait_for_peers(self.send_to_peers(&ScriptRequest::Flush)).await;
+        self.send_to_peers(&ScriptRequest::Flush).count().await;
         // Last, since it may have fetched from a peer meanwhile.
         self.inner.scripts.clear();
     }
@@ -167,23 +167,24 @@ impl Commands<'_> {
             }
             let mut responses = self.send_to_peers(&ScriptRequest::Fetch(hash.clone()));
             while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
-                if let Ok(mut response) = response
-                    && let Ok(script) = response.read()
+                if let Ok(Repeated(found)) = response
+                    && let Some(script) = found.first()
                 {
-                    self.inner.scripts.insert(&script);
+                    self.inner.scripts.insert(script);
                     break;
                 }
             }
         }
     }
 
-    fn send_to_peers(self, request: &ScriptRequest) -> FuturesUnordered<PendingPeerResponse> {
+    fn send_to_peers(
+        self,
+        request: &ScriptRequest,
+    ) -> FuturesUnordered<PendingCall<ScriptRequest, Repeated<CachedScript>>> {
         if matches!(request, ScriptRequest::Store(script) if SHARED_BYTES_MAX < script.text.len()) {
             return FuturesUnordered::new();
         }
-        let (body, peers) = ((VERSION, request).to_bytes(), self.inner.ctx.transport().peers());
-        let peers = peers.iter().filter(|peer| supports_cursor_frames(peer));
-        peers.filter_map(|peer| peer.request(PeerRequestKind::Script, GroupId::default(), body.clone()).ok()).collect()
+        self.inner.ctx.transport().call_all(SCRIPT_CACHE, request)
     }
 
     /// Replaces a known hash by its script, and caches scripts that are sent as text.
@@ -222,12 +223,6 @@ impl Commands<'_> {
     }
 }
 
-/// Waits until each peer has answered, failed or had its time.
-async fn wait_for_peers(mut responses: FuturesUnordered<PendingPeerResponse>) {
-    let deadline = Instant::now() + PEER_TIMEOUT;
-    while let Ok(Some(_)) = timeout_at(deadline, responses.next()).await {}
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -254,7 +249,10 @@ mod tests {
         let fetch = [&b"\x01\x01\0\0\0\x28"[..], steadfast_lua::sha1_hex(b"x").as_bytes()].concat();
         let store = b"\x01\0\x01\0\0\0\x01x";
         for (request, answer) in [(&store[..], &[][..]), (&fetch, &store[2..]), (b"\x01\x02", b""), (&fetch, b"")] {
-            let handle = |end| cache.handle_peer_request(Bytes::copy_from_slice(&request[..end]));
+            let handle = |end| {
+                let request = SCRIPT_CACHE.decode_request(Bytes::copy_from_slice(&request[..end]));
+                request.map(|request| SCRIPT_CACHE.encode_response(&cache.handle_peer_request(request)))
+            };
             assert!((0..request.len()).all(|end| handle(end).is_err()));
             assert_eq!(handle(request.len()).unwrap(), answer);
         }

@@ -16,23 +16,28 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use steadfast_codec::types::{Database, GroupId};
-use steadfast_codec::{CustomFieldCodec, Decode, Encode, KeyNameCodec, OptionalValueCodec, limits};
-use steadfast_state::commands::key::cursors::{ScanCursorCodec, ScanCursors};
-use tokio::time::timeout;
+use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout, limits};
+use steadfast_state::commands::key::cursors::ScanCursorCodec;
 
 use super::Keys;
 use super::walk::ClusterKeyIterator;
 use crate::node::api::{ListedKey, RequestError};
-use crate::service::release::supports_cursor_frames;
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::call::PeerCall;
+use crate::transport::frame::PeerRequestKind;
 
-const VERSION: u8 = 1;
-/// How long a peer may take to look a cursor up.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> = PeerCall::new(PeerRequestKind::CursorLookup)
+    .since(ReleaseVersion::V0_3)
+    .request_version(1)
+    .timeout(Duration::from_secs(1));
+
+/// The key that a cursor stands for, if the node that was asked has the cursor in its cache.
+#[derive(Debug)]
+pub(crate) struct ResumeKey(pub(crate) Option<Bytes>);
+
+layout!(struct ResumeKey { 0: OptionalValueCodec(KeyNameCodec) });
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanCursorError {
@@ -97,28 +102,12 @@ impl Keys<'_> {
 
     /// Returns a cursor's key from the first peer that has it.
     async fn fetch_cursor_from_peers(self, cursor: u64) -> Option<Bytes> {
-        let request = (VERSION, cursor).to_bytes();
-        let peers = self.inner.ctx.transport().peers();
-        let mut responses: FuturesUnordered<_> = peers
-            .iter()
-            .filter(|peer| supports_cursor_frames(peer))
-            .filter_map(|peer| peer.request(PeerRequestKind::Cursor, GroupId::default(), request.clone()).ok())
-            .map(|waiting| timeout(PEER_TIMEOUT, waiting))
-            .collect();
+        let mut responses = self.inner.ctx.transport().call_all(CURSOR_LOOKUP, &cursor);
         while let Some(response) = responses.next().await {
-            if let Ok(Ok(mut response)) = response
-                && let Ok(Some(key)) = OptionalValueCodec(KeyNameCodec).get(&mut response)
-            {
+            if let Ok(ResumeKey(Some(key))) = response {
                 return Some(key);
             }
         }
         None
     }
-}
-
-pub(crate) fn handle_cursor_lookup(cursors: &ScanCursors, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-    let cursor = u64::from_versioned(body, VERSION, "a request for a cursor")?;
-    let mut response = BytesMut::new();
-    OptionalValueCodec(KeyNameCodec).put(&cursors.redeem(cursor), &mut response);
-    Ok(response.freeze())
 }

@@ -47,12 +47,15 @@ use crate::replica::read::paged::{PagedQuery, PagedRead};
 use crate::replica::stages::StageTicket;
 use crate::routing::read::{add_transit_to_staleness, read_shard};
 use crate::service::Node;
-use crate::service::release::supports_cursor_frames;
 use crate::sys::runtime;
-use crate::transport::frame::{self, PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::call::{PeerCall, PeerCallError, RawBody};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::link::PeerResponseError;
 
-const VERSION: u8 = 1;
+/// The type of the response depends on the request.
+pub(crate) const VIEW: PeerCall<CollectionViewRequest, RawBody> =
+    PeerCall::new(PeerRequestKind::View).since(ReleaseVersion::V0_3).request_version(1);
+
 const VIEWS_MAX: usize = 256;
 /// The collections of a node's views may take 1/N of `memory_max`. A single one may be larger.
 const VIEWS_MEMORY_DIVISOR: u64 = 4;
@@ -126,7 +129,7 @@ pub struct CollectionSnapshotHandle {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum CollectionViewRequest {
+pub(crate) enum CollectionViewRequest {
     Open {
         key: Key,
         min_applied: Revision,
@@ -337,7 +340,7 @@ impl Keys<'_> {
         let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
         let Some(record) = table.shard_record(shard) else { return Vec::new() };
         let mut nodes = ctx.other_nodes(&table.cluster_map().current_and_pending_replicas(shard));
-        nodes.retain(|node| ctx.transport().peer(*node).is_some_and(|it| supports_cursor_frames(&it)));
+        nodes.retain(|node| ctx.transport().peer(*node).is_some_and(|peer| peer.serves(VIEW)));
         nodes.sort_by_key(|node| *node != current);
         let here = self.inner.replicas.get(shard).map(|_| ctx.node_id());
         here.into_iter().chain(nodes).map(|node| (node, record.group)).collect()
@@ -355,11 +358,10 @@ impl Keys<'_> {
         }
         let silent = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("{node} did not answer"));
         let peer = self.inner.ctx.transport().peer(node).ok_or_else(silent)?;
-        let waiting = peer.request(frame::PeerRequestKind::View, group, (VERSION, request).to_bytes());
-        match timeout_at(deadline, waiting.map_err(|_not_sent| silent())?).await {
-            Ok(Ok(response)) => Ok(T::from_bytes(response)?),
-            Ok(Err(PeerResponseError::Refused(refused))) => Err(refused),
-            Ok(Err(PeerResponseError::Lost { .. })) | Err(_) => Err(silent()),
+        match timeout_at(deadline, peer.call(VIEW, group, request)).await {
+            Ok(Ok(RawBody(response))) => Ok(T::from_bytes(response)?),
+            Ok(Err(PeerCallError::Unanswered(PeerResponseError::Refused(refused)))) => Err(refused),
+            Ok(Err(_)) | Err(_) => Err(silent()),
         }
     }
 }
@@ -459,8 +461,7 @@ impl Drop for OpenView {
             inner.views.close_view(view);
         } else if let Some(peer) = inner.ctx.transport().peer(node) {
             // If this does not arrive, the view expires.
-            let request = (VERSION, CollectionViewRequest::Close { view }).to_bytes();
-            drop(peer.request(frame::PeerRequestKind::View, group, request));
+            drop(peer.call(VIEW, group, &CollectionViewRequest::Close { view }));
         }
     }
 }
@@ -470,11 +471,11 @@ impl CollectionViewStore {
         Self { ctx, replicas, table: Arc::default() }
     }
 
-    pub(crate) async fn handle_view_request(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        self.serve_request(group, CollectionViewRequest::from_versioned(body, VERSION, "a request for a view")?).await
-    }
-
-    async fn serve_request(&self, group: GroupId, request: CollectionViewRequest) -> Result<Bytes, PeerRequestRefusal> {
+    pub(crate) async fn serve_request(
+        &self,
+        group: GroupId,
+        request: CollectionViewRequest,
+    ) -> Result<Bytes, PeerRequestRefusal> {
         match request {
             CollectionViewRequest::Open { key, min_applied } => {
                 Ok(self.open_view(group, &key, min_applied).await?.to_bytes())

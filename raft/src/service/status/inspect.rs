@@ -1,7 +1,6 @@
 //! Lets a node ask what another reports about itself, so that one address is enough to see a whole cluster. Questions
 //! and answers are the protocol's own; this only carries them.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,13 @@ use tokio::time::{Instant, timeout};
 use super::Status;
 use crate::node::is_age_within;
 use crate::service::NodeInner;
+use crate::transport::call::{PeerCall, RawBody};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+
+pub(crate) const INSPECT_HTTP: PeerCall<RawBody, RawBody> =
+    PeerCall::new(PeerRequestKind::InspectHttp).since(ReleaseVersion::V0_3);
+pub(crate) const INSPECT_REDIS_CLIENTS: PeerCall<RawBody, RawBody> =
+    PeerCall::new(PeerRequestKind::InspectRedisClients).since(ReleaseVersion::V0_4);
 
 /// An answer may take long, but a peer that is alive is heard from meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -38,19 +43,15 @@ impl Status<'_> {
 
     /// Returns a peer's answer, or why there is none.
     pub async fn inspect_peer(self, node: NodeId, topic: InspectionTopic, question: Bytes) -> Result<Bytes, String> {
-        let (kind, since) = match topic {
-            InspectionTopic::Http => (PeerRequestKind::Inspect, ReleaseVersion::V0_3),
-            InspectionTopic::RedisClients => (PeerRequestKind::RedisClients, ReleaseVersion::V0_4),
+        let call = match topic {
+            InspectionTopic::Http => INSPECT_HTTP,
+            InspectionTopic::RedisClients => INSPECT_REDIS_CLIENTS,
         };
         let peer = self.inner.ctx.transport().peer(node).ok_or("it is no member of this cluster")?;
-        if peer.is_connected() && peer.release() < Some(since) {
-            return Err(format!("it runs a release before {since}"));
-        }
-        let answer = peer.request(kind, GroupId::default(), question);
-        let (mut answer, started) = (pin!(answer.map_err(|error| error.to_string())?), Instant::now());
+        let (mut answer, started) = (peer.call(call, GroupId::default(), &RawBody(question)), Instant::now());
         while started.elapsed() < limits::TIMEOUT_MAX {
             if let Ok(answer) = timeout(SILENCE_CHECK_INTERVAL, &mut answer).await {
-                return answer.map_err(|error| error.to_string());
+                return answer.map(|answer| answer.0).map_err(|error| error.to_string());
             }
             if !is_age_within(peer.heard_ms_ago(), SILENCE_MAX) {
                 break;
@@ -64,9 +65,10 @@ impl NodeInner {
     pub(crate) async fn handle_inspection(
         self: Arc<Self>,
         topic: InspectionTopic,
-        question: Bytes,
-    ) -> Result<Bytes, PeerRequestRefusal> {
+        question: RawBody,
+    ) -> Result<RawBody, PeerRequestRefusal> {
         let refusal = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "it cannot answer that now");
-        self.inspection_handlers[topic as usize].get().ok_or_else(refusal)?(question).await.ok_or_else(refusal)
+        let handler = self.inspection_handlers[topic as usize].get().ok_or_else(refusal)?;
+        handler(question.0).await.map(RawBody).ok_or_else(refusal)
     }
 }

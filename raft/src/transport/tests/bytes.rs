@@ -6,7 +6,7 @@ use steadfast_codec::types::{BootNumber, LogTime, ReplicaId, ReplicaRole};
 use steadfast_codec::{Decode, Encode};
 
 use super::super::boots::{BootChainLookupResult, BootNumberAndNonce};
-use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
+use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, UNCLAIM};
 use super::super::exchange::{
     ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHazards, NodeHealthReport,
     ReplicaReport,
@@ -296,21 +296,21 @@ fn bootstrap_claims_match_golden_bytes() {
         "00000006",
         "00000003",
     ];
-    assert_eq!(to_hex(&claim.encode()), expected.concat());
-    assert_eq!(BootstrapClaim::decode(claim.encode()).unwrap(), claim);
-    let release = BootstrapUnclaimRequest { cluster: ClusterId(7) };
-    assert_eq!(to_hex(&release.encode()), "0200000000000000000000000000000007");
-    assert_eq!(BootstrapUnclaimRequest::decode(release.encode()).unwrap(), release);
-    assert_eq!(to_hex(&BootstrapClaimResponse::Done.encode()), "0200");
+    assert_eq!(to_hex(&CLAIM.encode_request(&claim)), expected.concat());
+    assert_eq!(CLAIM.decode_request(CLAIM.encode_request(&claim)).unwrap(), claim);
+    let release = ClusterId(7);
+    assert_eq!(to_hex(&UNCLAIM.encode_request(&release)), "0200000000000000000000000000000007");
+    assert_eq!(UNCLAIM.decode_request(UNCLAIM.encode_request(&release)).unwrap(), release);
+    assert_eq!(to_hex(&CLAIM.encode_response(&BootstrapClaimResponse::Done)), "0200");
     let refused = BootstrapClaimResponse::Refused("no".into());
-    assert_eq!(to_hex(&refused.encode()), "020100026e6f");
+    assert_eq!(to_hex(&CLAIM.encode_response(&refused)), "020100026e6f");
     let taken = BootstrapClaimResponse::InOtherCluster("no".into());
-    assert_eq!(to_hex(&taken.encode()), "020200026e6f");
+    assert_eq!(to_hex(&CLAIM.encode_response(&taken)), "020200026e6f");
     for verdict in [refused, taken] {
-        assert_eq!(BootstrapClaimResponse::decode(verdict.encode()).unwrap(), verdict);
+        assert_eq!(CLAIM.decode_response(CLAIM.encode_response(&verdict)).unwrap(), verdict);
     }
     assert_eq!(
-        BootstrapClaimResponse::decode(BootstrapClaimResponse::Done.encode()).unwrap(),
+        CLAIM.decode_response(CLAIM.encode_response(&BootstrapClaimResponse::Done)).unwrap(),
         BootstrapClaimResponse::Done
     );
 }
@@ -351,9 +351,9 @@ proptest! {
     fn decoding_arbitrary_bytes_as_peer_messages_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let body = Bytes::from(bytes.clone());
         drop(PeerStatusMessage::decode(body.clone()));
-        drop(BootstrapClaim::decode(body.clone()));
-        drop(BootstrapUnclaimRequest::decode(body.clone()));
-        drop(BootstrapClaimResponse::decode(body.clone()));
+        drop(CLAIM.decode_request(body.clone()));
+        drop(UNCLAIM.decode_request(body.clone()));
+        drop(CLAIM.decode_response(body.clone()));
         drop(PeerRequestRefusal::decode(body.clone()));
         drop(ConnectionRefusal::decode(body.clone()));
         drop(BootChain::get(&mut body.clone()));

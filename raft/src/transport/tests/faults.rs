@@ -428,7 +428,7 @@ async fn node_without_a_cluster_accepts_only_bootstrap_requests() {
         let to = node_address(2);
         let ask = |kind, body: &'static str| a.transport.request_non_member(&to, kind, Bytes::from(body));
         assert_eq!(ask(PeerRequestKind::Claim, "claim").await.unwrap(), "claim");
-        assert!(matches!(ask(PeerRequestKind::Release, "no").await, Err(RequestToNonMemberError::Refused { .. })));
+        assert!(matches!(ask(PeerRequestKind::Unclaim, "no").await, Err(RequestToNonMemberError::Refused { .. })));
         assert!(matches!(ask(PeerRequestKind::Append, "append").await, Err(RequestToNonMemberError::Refused { .. })));
         assert_eq!(
             refusal_code_for(&fabric, &TestTransportSpec::for_node(1), 2).await,

@@ -9,8 +9,10 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
+use steadfast_codec::types::ReleaseVersion;
 use tokio::io::AsyncWrite;
 
+use super::super::call::{PeerCallError, RawBody};
 use super::super::frame::{FrameWriteBuffer, HEAD_BYTES, PeerFrame};
 use super::*;
 
@@ -28,6 +30,23 @@ async fn peer_requests_arrive_in_order_and_responses_as_they_complete() {
         assert!(before.elapsed() < Duration::from_millis(500));
         assert_eq!(slow.await.unwrap(), "slow");
         assert_eq!(b.received_requests(), ["slow", "fast", "no"]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_says_why_it_has_no_response_and_spares_older_releases() {
+    const ECHO: PeerCall<RawBody, u16> = PeerCall::new(PeerRequestKind::Forward);
+    with_seed(1, async {
+        let [a, b] = start_node_pair(&SimNetwork::new(1)).await;
+        let (node, timeout, since) = (NodeId(2), Duration::from_millis(100), ReleaseVersion::V0_2);
+        let call = |call, body: &'static str| a.transport.peer(node).unwrap().call(call, GROUP, &RawBody(body.into()));
+        assert_eq!(call(ECHO, "ab").await, Ok(0x6162));
+        assert_eq!(call(ECHO.since(since), "cd").await, Err(PeerCallError::OldRelease { since }));
+        assert_eq!(call(ECHO.timeout(timeout), "slow").await, Err(PeerCallError::TimedOut { node, timeout }));
+        assert!(matches!(call(ECHO, "abc").await, Err(PeerCallError::Malformed { .. })));
+        assert!(matches!(call(ECHO, "no").await, Err(PeerCallError::Unanswered(PeerResponseError::Refused(_)))));
+        assert_eq!(b.received_requests(), ["ab", "slow", "abc", "no"]);
     })
     .await;
 }

@@ -10,12 +10,12 @@ use tokio::time::timeout;
 
 use super::transfer::{LeaderTransferError, LeaderTransferRefusal};
 use super::*;
-use crate::replica::rpc::messages;
+use crate::replica::rpc::messages::{RaftRequest, TRANSFER_LEADER};
 use crate::replica::types::{to_raft_log_id, to_raft_vote};
 use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime;
 use crate::tests::{SimHost, bootstrap_request, put_command, with_hosts};
-use crate::transport::frame::PeerRequestKind;
+use crate::transport::call::PeerCallError;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const SHARD: ShardId = ShardId(1);
@@ -160,9 +160,9 @@ fn leader_transfer_request_from_an_old_term_is_ignored() {
         let vote = to_raft_vote(Vote { term: before.term, committed: true });
         let late = TransferLeaderRequest::new(vote, to.0, last.map(to_raft_log_id));
         let peer = hosts[old as usize - 1].node.inner.ctx.transport().peer(NodeId(target));
-        let body = messages::encode_request(to, &late);
-        let sent = peer.expect("it is a peer").request(PeerRequestKind::TransferLeader, shard.group(), body);
-        drop(sent.expect("it is connected").await);
+        let late = RaftRequest { to, message: late };
+        let sent = peer.expect("it is a peer").call(TRANSFER_LEADER, shard.group(), &late);
+        assert!(!matches!(sent.await, Err(PeerCallError::NotSent(_))), "it is connected");
         sleep(Duration::from_secs(3)).await;
         assert_eq!(shard.leadership().term, term, "nobody campaigned");
         assert_eq!(known_leader(&hosts[0]), Some(now));

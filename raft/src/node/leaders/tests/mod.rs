@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use steadfast_codec::types::ReplicaId;
 
-use self::transfer::{LeaderTransferRefusal, LeaderTransferResponse};
+use self::transfer::{LeaderTransferRefusal, LeaderTransferResponse, OPERATOR_TRANSFER};
 use super::*;
 
 mod cluster;
@@ -248,13 +248,14 @@ fn leader_transfer_response_round_trips() {
         LeaderTransferResponse::TimedOut(Some(NodeId(2))),
     ];
     for verdict in refusals.into_iter().map(LeaderTransferResponse::Refused).chain(others) {
-        let bytes = verdict.encode();
-        assert_eq!(LeaderTransferResponse::decode(bytes.clone()), Ok(verdict));
+        let bytes = OPERATOR_TRANSFER.encode_response(&verdict);
+        assert_eq!(OPERATOR_TRANSFER.decode_response(bytes.clone()), Ok(verdict));
         for end in 0..bytes.len() {
-            assert!(LeaderTransferResponse::decode(bytes.slice(..end)).is_err(), "cut at {end}");
+            assert!(OPERATOR_TRANSFER.decode_response(bytes.slice(..end)).is_err(), "cut at {end}");
         }
     }
-    assert!(LeaderTransferResponse::decode(Bytes::from_static(&[1, 0, 0])).is_err(), "a byte too many");
-    assert!(LeaderTransferResponse::decode(Bytes::from_static(&[2, 0])).is_err(), "another version");
-    assert_eq!(&LeaderTransferResponse::Refused(LeaderTransferRefusal::Draining).encode()[..], [1, 6, 1]);
+    assert!(OPERATOR_TRANSFER.decode_response(Bytes::from_static(&[1, 0, 0])).is_err(), "a byte too many");
+    assert!(OPERATOR_TRANSFER.decode_response(Bytes::from_static(&[2, 0])).is_err(), "another version");
+    let draining = LeaderTransferResponse::Refused(LeaderTransferRefusal::Draining);
+    assert_eq!(&OPERATOR_TRANSFER.encode_response(&draining)[..], [1, 6, 1]);
 }

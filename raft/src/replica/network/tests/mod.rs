@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use openraft::entry::EntryPayload;
 use parking_lot::Mutex;
@@ -8,7 +9,8 @@ use steadfast_codec::limits::{APPEND_RESPONSE_TIMEOUT, COMMIT_HOLD};
 use steadfast_codec::types::{ClusterId, DirectoryId, LeaderTerm, LogPosition, NodeId, ShardId, Vote, WalSequence};
 use tokio::time::{Instant, sleep};
 
-use super::super::rpc::messages::{decode_request, encode_response};
+use super::super::rpc::messages::bodies::{decode_request, encode_request, encode_response};
+use super::super::rpc::messages::{AppendResponse, check_target};
 use super::super::types::{EncodedEntry, RaftEntry, RaftLogId, to_raft_log_id, to_raft_vote};
 use super::*;
 use crate::sys::net::PeerAddress;
@@ -16,7 +18,7 @@ use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::with_seed;
 use crate::transport::boots::BootChain;
 use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::hello::{ClusterAndNodeId, HandshakeInfo};
 use crate::transport::{PeerRequestHandler, TransportCallbacks};
 

@@ -21,7 +21,6 @@ use std::sync::atomic::AtomicUsize;
 use futures_util::future::join;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
-use steadfast_codec::types::ReleaseVersion;
 
 use self::notifications::KeyspaceNotifications;
 use self::registry::SubscriptionRegistry;
@@ -31,13 +30,12 @@ use super::watch::ChangeFeed;
 use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
-use crate::transport::peer::PeerHandle;
 
 pub mod notifications;
-mod parts;
+pub(crate) mod parts;
 mod registry;
 mod relay;
-mod survey;
+pub(crate) mod survey;
 
 pub use registry::{
     MessageWithMatchedPattern, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError,
@@ -175,12 +173,6 @@ impl PubSubBroker {
 
 /// The bytes queued for all subscribers.
 type QueuedBytesCounter = Arc<AtomicUsize>;
-
-/// Whether a node understands frames about channels: an earlier release does not.
-fn supports_pubsub(peer: &PeerHandle) -> bool {
-    let release = peer.announcement().and_then(|announced| ReleaseVersion::parse(&announced.build));
-    release.is_some_and(|release| ReleaseVersion::V0_2 <= release)
-}
 
 #[cfg(test)]
 mod tests {

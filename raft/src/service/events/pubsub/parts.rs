@@ -9,11 +9,16 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use steadfast_codec::types::{GroupId, NodeId};
+use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
 
+use crate::transport::PeerTransport;
+use crate::transport::call::{PeerCall, RawBody, Repeated};
 use crate::transport::frame::PeerRequestKind;
-use crate::transport::peer::PeerHandle;
+
+/// Carries a frame or a part. The response counts the subscribers of each of the frame's messages.
+pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> =
+    PeerCall::new(PeerRequestKind::Publish).since(ReleaseVersion::V0_2);
 
 /// In the place of a frame's version.
 const PART: u8 = 2;
@@ -21,8 +26,9 @@ const PART: u8 = 2;
 const WHOLE_BYTES_MAX: usize = 2 * limits::ENTRY_BYTES_MAX;
 
 /// Sends a frame, and returns its answer. `None`: it is lost.
-pub(super) async fn send_frame(peer: PeerHandle, frame: Bytes) -> Option<Bytes> {
-    let send = async |body| peer.request(PeerRequestKind::Publish, GroupId::default(), body).ok()?.await.ok();
+pub(super) async fn send_frame(transport: &PeerTransport, to: NodeId, frame: Bytes) -> Option<Repeated<u32>> {
+    let peer = transport.peer(to)?;
+    let send = async |body| peer.call(PUBLISH, GroupId::default(), &RawBody(body)).await.ok();
     if frame.len() <= WHOLE_BYTES_MAX {
         return send(frame).await;
     }

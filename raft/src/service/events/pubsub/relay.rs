@@ -25,7 +25,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::parts::{self, PartialFrames};
-use super::{PubSubBroker, PubSubMessage, SubscriptionKind, supports_pubsub};
+use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
+use crate::transport::call::{RawBody, Repeated};
 use crate::transport::frame::PeerRequestRefusal;
 
 const VERSION: u8 = 1;
@@ -168,14 +169,14 @@ impl PubSubRelay {
     }
 
     /// Records a frame's answer. If it was lost the connection is down, so the queue is dropped.
-    fn record_frame_send_result(&self, node: NodeId, answer: Option<Bytes>) {
+    fn record_frame_send_result(&self, node: NodeId, answer: Option<Repeated<u32>>) {
         let mut queues = self.queues.lock();
         if let Some(queue) = queues.get_mut(&node) {
             (queue.sent_at, queue.is_stuck) = (None, false);
             match answer {
-                Some(mut answer) => {
-                    for sender in queue.counts.drain(..) {
-                        if let (Some(sender), Ok(count)) = (sender, answer.read::<u32>()) {
+                Some(Repeated(counts)) => {
+                    for (sender, count) in queue.counts.drain(..).zip(counts) {
+                        if let Some(sender) = sender {
                             // The publisher may have stopped waiting.
                             sender.send(count).ok();
                         }
@@ -198,14 +199,7 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
     let mut under_way = FuturesUnordered::new();
     loop {
         for (node, body) in relay.next_frames() {
-            let asked = channels.send_relay_frame(node, body);
-            under_way.push(async move {
-                let answer = match asked {
-                    Some(waiting) => waiting.await,
-                    None => None,
-                };
-                (node, answer)
-            });
+            under_way.push(async move { (node, parts::send_frame(channels.ctx.transport(), node, body).await) });
         }
         tokio::select! {
             biased;
@@ -216,20 +210,16 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
 }
 
 impl PubSubBroker {
-    fn send_relay_frame(&self, node: NodeId, body: Bytes) -> Option<impl Future<Output = Option<Bytes>>> {
-        let peer = self.ctx.transport().peer(node).filter(supports_pubsub)?;
-        Some(parts::send_frame(peer, body))
-    }
-
-    pub(crate) fn deliver_relayed_messages(&self, from: NodeId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let Some(mut body) = self.relay.incoming.receive(from, body)? else { return Ok(Bytes::new()) };
+    /// Delivers the messages of a peer's frame, and returns the number of subscribers that each has reached.
+    pub(crate) fn handle_publish(&self, from: NodeId, body: RawBody) -> Result<Repeated<u32>, PeerRequestRefusal> {
+        let mut counts = Vec::new();
+        let Some(mut body) = self.relay.incoming.receive(from, body.0)? else { return Ok(Repeated(counts)) };
         body.expect_version(VERSION, "published messages")?;
-        let mut counts = BytesMut::new();
         while !body.is_empty() {
             let (to, channel, payload) = decode_message(&mut body)?;
-            u32::try_from(self.deliver_locally(to, &channel, &payload)).unwrap_or(u32::MAX).put(&mut counts);
+            counts.push(u32::try_from(self.deliver_locally(to, &channel, &payload)).unwrap_or(u32::MAX));
         }
-        Ok(counts.freeze())
+        Ok(Repeated(counts))
     }
 }
 

@@ -40,7 +40,7 @@ use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPag
 use crate::service::Node;
 
 pub mod changes;
-mod remote;
+pub(crate) mod remote;
 pub mod tail;
 
 pub(crate) struct ChangeFeed {

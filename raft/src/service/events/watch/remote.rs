@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use steadfast_codec::types::{NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{ByteSource, DecodeError, Encode, limits};
+use steadfast_codec::{layout, limits};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::ChangeFeed;
@@ -23,7 +23,11 @@ use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 use crate::sys::runtime;
+use crate::transport::call::{PeerCall, RawBody};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+
+pub(crate) const SHARD_EVENTS: PeerCall<ShardEventsRequest, WatchEventPage> =
+    PeerCall::new(PeerRequestKind::ShardEvents).timeout(limits::HISTORY_RESPONSE_TIMEOUT);
 
 #[derive(Debug)]
 pub(super) struct RemoteShardEventCache {
@@ -41,35 +45,13 @@ impl RemoteShardEventCache {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum ShardEventsRequest {
+pub(crate) enum ShardEventsRequest {
     Head,
-    Read { from: WatchEventCursor, prefix: Bytes },
+    Read { from: WatchEventCursor, prefix: RawBody },
     SettledHead,
 }
 
-impl ShardEventsRequest {
-    fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
-        match self {
-            Self::Head => 0_u8.put(&mut out),
-            Self::SettledHead => 2_u8.put(&mut out),
-            Self::Read { from, prefix } => {
-                (1_u8, from).put(&mut out);
-                out.extend_from_slice(prefix);
-            }
-        }
-        out.into()
-    }
-
-    fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
-        match body.read::<u8>()? {
-            0 => body.expect_end().map(|()| Self::Head),
-            1 => Ok(Self::Read { from: body.read()?, prefix: body }),
-            2 => body.expect_end().map(|()| Self::SettledHead),
-            other => Err(DecodeError::Invalid(format!("history request {other}"))),
-        }
-    }
-}
+layout!(enum ShardEventsRequest, "request for events" { 0 => Head, 1 => Read { from, prefix }, 2 => SettledHead });
 
 /// Answers a request for the end of the log.
 async fn replica_head(replica: &Shard, request: &ShardEventsRequest) -> Option<WatchEventCursor> {
@@ -185,7 +167,7 @@ impl ChangeFeed {
         from: WatchEventCursor,
         prefix: &Bytes,
     ) -> Option<WatchEventPage> {
-        let request = ShardEventsRequest::Read { from, prefix: prefix.clone() };
+        let request = ShardEventsRequest::Read { from, prefix: RawBody(prefix.clone()) };
         let mut with_gaps = Vec::new();
         for node in self.history_sources(shard) {
             match self.request_history_page(node, shard, &request).await {
@@ -212,39 +194,31 @@ impl ChangeFeed {
         request: &ShardEventsRequest,
     ) -> Option<WatchEventPage> {
         let (peer, group) = (self.ctx.transport().peer(node)?, self.ctx.routing_table().shard_record(shard)?.group);
-        let response = async {
-            let waiting = peer.request(PeerRequestKind::History, group, request.encode())?;
-            let body = timeout(limits::HISTORY_RESPONSE_TIMEOUT, waiting).await??;
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(body)
-        };
-        let body = response.await;
-        let body = body.inspect_err(|error| tracing::debug!(%node, %shard, %error, "no history"));
-        let page = WatchEventPage::decode(body.ok()?);
-        page.inspect_err(|error| tracing::error!(%node, %shard, %error, "unreadable history")).ok()
+        let page = peer.call(SHARD_EVENTS, group, request).await;
+        page.inspect_err(|error| tracing::debug!(%node, %shard, %error, "no history")).ok()
     }
 
-    pub(crate) async fn serve_shard_events_request(
+    pub(crate) async fn handle_shard_events(
         &self,
         replica: Shard,
-        body: Bytes,
-    ) -> Result<Bytes, PeerRequestRefusal> {
+        request: ShardEventsRequest,
+    ) -> Result<WatchEventPage, PeerRequestRefusal> {
         let not_now = |why| PeerRequestRefusal::new(PeerRefusalReason::NotNow, why);
         if self.ctx.tasks.is_stopping() {
             return Err(not_now("this node is stopping"));
         }
-        let page = match ShardEventsRequest::decode(body)? {
+        Ok(match request {
             request @ (ShardEventsRequest::Head | ShardEventsRequest::SettledHead) => WatchEventPage::empty(
                 replica_head(&replica, &request).await.ok_or_else(|| not_now("no leader answers"))?,
             ),
             ShardEventsRequest::Read { from, prefix } => {
                 let history = replica.watch_history_if_fresh().ok_or_else(|| not_now("this replica is stale"))?;
                 match timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await {
-                    Ok(()) => history.read_page(from, &prefix),
+                    Ok(()) => history.read_page(from, &prefix.0),
                     Err(_elapsed) => WatchEventPage::empty(from),
                 }
             }
-        };
-        Ok(page.encode())
+        })
     }
 }
 
@@ -257,15 +231,16 @@ mod tests {
 
     #[test]
     fn watch_history_requests_round_trip_or_are_refused() {
-        let read = ShardEventsRequest::Read { from: WatchEventCursor { index: 2, offset: 3 }, prefix: "a".into() };
-        assert_eq!(read.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03a"[..]);
-        assert_eq!(ShardEventsRequest::Head.encode(), [0][..]);
-        assert_eq!(ShardEventsRequest::SettledHead.encode(), [2][..]);
+        let read =
+            ShardEventsRequest::Read { from: WatchEventCursor { index: 2, offset: 3 }, prefix: RawBody("a".into()) };
+        assert_eq!(SHARD_EVENTS.encode_request(&read), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03a"[..]);
+        assert_eq!(SHARD_EVENTS.encode_request(&ShardEventsRequest::Head), [0][..]);
+        assert_eq!(SHARD_EVENTS.encode_request(&ShardEventsRequest::SettledHead), [2][..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let bytes: Bytes = (0..length).map(|_| random.random_range(0..3)).collect();
-            if let Ok(request) = ShardEventsRequest::decode(bytes.clone()) {
-                assert_eq!(request.encode(), bytes);
+            if let Ok(request) = SHARD_EVENTS.decode_request(bytes.clone()) {
+                assert_eq!(SHARD_EVENTS.encode_request(&request), bytes);
             }
         }
     }

@@ -17,25 +17,34 @@ const CLOCK_DRIFT_DIVISOR: u64 = 10;
 
 /// An acknowledged operation. Times are in microseconds, on the clock of the process that made it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ProbeOperation {
-    pub(super) shard: ShardId,
-    pub(super) increments: bool,
-    pub(super) value: u64,
-    pub(super) started_us: u64,
-    pub(super) ended_us: u64,
+pub(crate) struct ProbeOperation {
+    pub(crate) shard: ShardId,
+    pub(crate) increments: bool,
+    pub(crate) value: u64,
+    pub(crate) started_us: u64,
+    pub(crate) ended_us: u64,
 }
 
 layout!(struct ProbeOperation { shard, increments, value, started_us, ended_us });
 
 /// What a process's clock showed when it reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ClockReading {
+pub(crate) struct ClockReading {
     /// Tells the starts of a node apart.
-    pub(super) run: u64,
-    pub(super) now_us: u64,
+    pub(crate) run: u64,
+    pub(crate) now_us: u64,
 }
 
 layout!(struct ClockReading { run, now_us });
+
+/// The operations that a node's probe has made since its last report, with times on that node's clock.
+#[derive(Debug)]
+pub(crate) struct ProbeReport {
+    pub(crate) clock: ClockReading,
+    pub(crate) operations: Vec<ProbeOperation>,
+}
+
+layout!(struct ProbeReport { clock, operations: steadfast_codec::LIST32 });
 
 #[derive(Debug, Default)]
 pub(super) struct ProbeHistory {
@@ -65,7 +74,7 @@ impl ProbeHistory {
     pub(super) fn add_report(
         &mut self,
         peer: NodeId,
-        (clock, operations): (ClockReading, Vec<ProbeOperation>),
+        ProbeReport { clock, operations }: ProbeReport,
         now_us: u64,
     ) -> Vec<String> {
         let previous = self.reports.insert(peer, (clock, now_us)).filter(|(it, _)| it.run == clock.run);
@@ -151,9 +160,17 @@ mod tests {
     /// The peer last reported at second 100 here and 500 there, and does again at `now_s`.
     fn judge_after_partition(own: ProbeOperation, theirs: ProbeOperation, run: u64, now_s: [u64; 2]) -> Vec<String> {
         let mut history = ProbeHistory::default();
-        history.add_report(PEER, (ClockReading { run: 1, now_us: 500 * SECOND }, Vec::new()), 100 * SECOND);
+        history.add_report(
+            PEER,
+            ProbeReport { clock: ClockReading { run: 1, now_us: 500 * SECOND }, operations: Vec::new() },
+            100 * SECOND,
+        );
         assert_eq!(history.add_own(own), None);
-        history.add_report(PEER, (ClockReading { run, now_us: now_s[1] * SECOND }, vec![theirs]), now_s[0] * SECOND)
+        history.add_report(
+            PEER,
+            ProbeReport { clock: ClockReading { run, now_us: now_s[1] * SECOND }, operations: vec![theirs] },
+            now_s[0] * SECOND,
+        )
     }
 
     #[test]

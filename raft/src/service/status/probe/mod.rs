@@ -9,27 +9,31 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, ReleaseVersion, ShardId, Slot};
-use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use self::history::{ClockReading, ProbeHistory, ProbeOperation};
+use self::history::{ClockReading, ProbeHistory, ProbeOperation, ProbeReport};
 use super::Status;
 use crate::latency::LatencyHistogram;
 use crate::node::api::ReadConsistency;
 use crate::sys::runtime;
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::call::PeerCall;
+use crate::transport::frame::PeerRequestKind;
 
-mod history;
+pub(crate) mod history;
 
-const VERSION: u8 = 1;
+pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::new(PeerRequestKind::ProbeHistory)
+    .since(ReleaseVersion::V0_3)
+    .request_version(1)
+    .timeout(Duration::from_millis(500));
+
 /// Between rounds, each of which uses one shard and asks one peer.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An operation that takes longer has failed. A failover takes less.
@@ -115,10 +119,8 @@ impl Status<'_> {
     async fn fetch_probe_report(self, round: usize) -> Option<()> {
         let (probe, peers) = (&self.inner.probe, self.inner.ctx.transport().peers());
         let peer = &peers[round.checked_rem(peers.len())?];
-        let question = (VERSION, probe.history.lock().last_report_of(peer.node_id())).to_bytes();
-        let answer = peer.request(PeerRequestKind::ProbeHistory, GroupId::default(), question).ok()?;
-        let mut answer = timeout(INTERVAL / 2, answer).await.ok()?.ok()?;
-        let report = (answer.read().ok()?, LIST32.get(&mut answer).ok()?);
+        let last = probe.history.lock().last_report_of(peer.node_id());
+        let report = peer.call(PROBE_HISTORY, GroupId::default(), &last).await.ok()?;
         let violations = probe.history.lock().add_report(peer.node_id(), report, probe.read_clock().now_us);
         probe.record_violations(violations);
         Some(())
@@ -126,16 +128,10 @@ impl Status<'_> {
 }
 
 impl Probe {
-    pub(crate) fn handle_history_request(&self, mut body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        let (found, last): (u8, ClockReading) = body.read()?;
-        if found != VERSION {
-            return Err(DecodeError::UnknownVersion { what: "a question of the probe", found, known: VERSION }.into());
-        }
+    /// Returns this node's operations since the report that had the clock reading `last`.
+    pub(crate) fn report_since(&self, last: ClockReading) -> ProbeReport {
         let (history, clock) = (self.history.lock(), self.read_clock());
-        let mut answer = BytesMut::new();
-        clock.put(&mut answer);
-        LIST32.put(&history.own_since(if last.run == clock.run { last.now_us } else { 0 }), &mut answer);
-        Ok(answer.freeze())
+        ProbeReport { clock, operations: history.own_since(if last.run == clock.run { last.now_us } else { 0 }) }
     }
 
     pub(super) fn register_metrics(&self, registry: &mut Registry) {

@@ -16,8 +16,8 @@ use std::fmt::{self, Write};
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use steadfast_codec::types::{GroupId, ShardId};
-use steadfast_codec::{ByteSource, DecodeError, limits};
+use steadfast_codec::types::{ReleaseVersion, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, limits};
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,10 +25,13 @@ use super::{PubSubBroker, SubscriptionKind};
 use crate::service::events::Events;
 use crate::service::events::watch::{PrefixWatch, WatchEventOrGap};
 use crate::sys::runtime::watch;
-use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
-use crate::transport::peer::PeerHandle;
+use crate::transport::call::{PeerCall, RawBody};
+use crate::transport::frame::PeerRequestKind;
 
 mod names;
+
+pub(crate) const NOTIFY_FLAGS: PeerCall<VersionedNotifyFlags, ()> =
+    PeerCall::new(PeerRequestKind::NotifyFlags).since(ReleaseVersion::V0_2).timeout(limits::NOTIFY_SETTING_TIMEOUT);
 
 #[derive(Debug, Default)]
 pub(super) struct KeyspaceNotifications {
@@ -37,20 +40,22 @@ pub(super) struct KeyspaceNotifications {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct VersionedNotifyFlags {
+pub(crate) struct VersionedNotifyFlags {
     /// At least the wall clock when it was made. 0: it was never set.
-    version: u64,
-    flags: NotifyFlags,
+    pub(crate) version: u64,
+    pub(crate) flags: NotifyFlags,
 }
 
-impl VersionedNotifyFlags {
-    fn encode(self) -> Bytes {
-        [&self.version.to_be_bytes(), self.flags.to_string().as_bytes()].concat().into()
+impl Encode for VersionedNotifyFlags {
+    fn put(&self, out: &mut impl ByteSink) {
+        (self.version, RawBody(self.flags.to_string().into())).put(out);
     }
+}
 
-    fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
-        let version = body.read()?;
-        let flags = NotifyFlags::parse(&body).map_err(|error| DecodeError::Invalid(error.to_string()))?;
+impl Decode for VersionedNotifyFlags {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (version, RawBody(text)) = input.read()?;
+        let flags = NotifyFlags::parse(&text).map_err(|error| DecodeError::Invalid(error.to_string()))?;
         Ok(Self { version, flags })
     }
 }
@@ -127,19 +132,14 @@ pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
 
 impl PubSubBroker {
     async fn broadcast_notify_flags(&self, setting: VersionedNotifyFlags) {
-        let send = |peer: PeerHandle| async move {
-            let sent = peer.request(PeerRequestKind::NotifyFlags, GroupId::default(), setting.encode());
-            let response = async { sent.ok()?.await.ok() };
-            if !matches!(timeout(limits::NOTIFY_SETTING_TIMEOUT, response).await, Ok(Some(_))) {
-                tracing::debug!(node = %peer.node_id(), "notify-keyspace-events will be sent again");
-            }
-        };
-        join_all(self.ctx.transport().peers().into_iter().filter(super::supports_pubsub).map(send)).await;
+        let responses = join_all(self.ctx.transport().call_all(NOTIFY_FLAGS, &setting)).await;
+        for error in responses.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "notify-keyspace-events will be sent again");
+        }
     }
 
-    pub(crate) async fn adopt_peer_notify_flags(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
-        self.notifications.adopt_setting(VersionedNotifyFlags::decode(body)?).await;
-        Ok(Bytes::new())
+    pub(crate) async fn handle_notify_flags(&self, setting: VersionedNotifyFlags) {
+        self.notifications.adopt_setting(setting).await;
     }
 
     /// Returns only while the cluster's map is not known.
@@ -260,12 +260,12 @@ mod tests {
     #[test]
     fn notification_settings_round_trip_or_are_refused() {
         let setting = VersionedNotifyFlags { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
-        assert_eq!(setting.encode(), b"\0\0\0\0\0\0\0\x02xE"[..]);
+        assert_eq!(setting.to_bytes(), b"\0\0\0\0\0\0\0\x02xE"[..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
-            if let Ok(setting) = VersionedNotifyFlags::decode((0..length).map(letter).collect()) {
-                assert_eq!(VersionedNotifyFlags::decode(setting.encode()), Ok(setting));
+            if let Ok(setting) = VersionedNotifyFlags::from_bytes((0..length).map(letter).collect::<Bytes>()) {
+                assert_eq!(VersionedNotifyFlags::from_bytes(setting.to_bytes()), Ok(setting));
             }
         }
     }

@@ -1,0 +1,75 @@
+//! The server side of Raft's calls. The first poll submits a message to openraft, so messages that are polled in the
+//! order of their arrival are processed in that order.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
+use steadfast_codec::{Decode, Encode};
+
+use crate::replica::Shard;
+use crate::replica::rpc::messages::{AppendResponse, RaftCall, RaftRequest, RaftResponse, check_target};
+use crate::replica::types::OpenraftTypeConfig;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+
+/// Serves a Raft call with the local replica of the frame's group, if the message is addressed to that replica.
+pub(crate) fn serve_raft<Message: Send + 'static, Answer: 'static, F>(
+    call: RaftCall<Message, Answer>,
+    replica: Result<Shard, PeerRequestRefusal>,
+    body: Bytes,
+    handle: impl FnOnce(Shard, Message) -> F + Send + 'static,
+) -> BoxFuture<'static, Result<Bytes, PeerRequestRefusal>>
+where
+    RaftRequest<Message>: Encode + Decode,
+    RaftResponse<Answer>: Encode + Decode,
+    F: Future<Output = Result<Answer, PeerRequestRefusal>> + Send,
+{
+    call.serve(body, move |request: RaftRequest<Message>| async move {
+        let replica = replica?;
+        check_target(request.to, replica.replica_id())?;
+        handle(replica, request.message).await.map(RaftResponse)
+    })
+}
+
+impl Shard {
+    /// Appends a leader's entries, if `reserve` finds space for them. A heartbeat needs none.
+    pub(crate) async fn handle_append<Reservation>(
+        self,
+        request: AppendEntriesRequest<OpenraftTypeConfig>,
+        reserve: impl FnOnce() -> Result<Reservation, PeerRequestRefusal>,
+    ) -> Result<AppendResponse, PeerRequestRefusal> {
+        let _room = if request.entries.is_empty() { None } else { Some(reserve()?) };
+        self.raft().append_entries(request).await.map(AppendResponse::from).map_err(|error| halted_refusal(&error))
+    }
+
+    pub(crate) async fn handle_vote(
+        self,
+        request: VoteRequest<OpenraftTypeConfig>,
+    ) -> Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
+        self.check_restart_guard()?;
+        self.raft().vote(request).await.map_err(|error| halted_refusal(&error))
+    }
+
+    pub(crate) async fn handle_pre_vote(
+        self,
+        request: VoteRequest<OpenraftTypeConfig>,
+    ) -> Result<VoteResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
+        self.check_restart_guard()?;
+        self.raft().pre_vote(request).await.map_err(|error| halted_refusal(&error))
+    }
+
+    /// Campaigns at the leader's request. `note_transfer` runs first, unless the replica stays out of elections.
+    pub(crate) async fn handle_transfer_leader(
+        self,
+        request: TransferLeaderRequest<OpenraftTypeConfig>,
+        note_transfer: impl FnOnce(),
+    ) -> Result<TransferLeaderResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
+        self.check_restart_guard()?;
+        note_transfer();
+        self.raft().handle_transfer_leader(request).await.map_err(|fatal| halted_refusal(&RaftError::Fatal(fatal)))
+    }
+}
+
+fn halted_refusal(error: &RaftError<OpenraftTypeConfig>) -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::Halted, error.to_string())
+}
