@@ -74,7 +74,7 @@ impl ForwardedRequest {
                 _ => return Err(wrong_kind),
             },
             request_tag::OUTCOME => Self::Outcome(input.read()?),
-            request_tag::LEADER => Self::Leader(LeaderQuery(input.read()?)),
+            request_tag::LEADER => Self::Leader(input.read()?),
             request_tag::PARTICIPANT => Self::Participant(input.read()?),
             request_tag::CUT => Self::Cut,
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LogPosition, NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
+use steadfast_codec::{layout, limits};
 use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
-use super::forward::{self, expect_tag, request_tag, response_tag};
-use super::request::{AttemptResult, ResolvedShardAndLocalReplica, ShardDestination, ShardRequest};
+use super::forward::{self, request_tag};
+use super::request::{AttemptResult, ResolvedShardAndLocalReplica, ShardCall, ShardDestination, ShardRequest};
 use crate::replica::Shard;
 use crate::transport::frame::PeerRequestKind;
 
@@ -23,32 +22,24 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderQuery(pub(super) ShardId);
 
-impl ShardRequest for LeaderQuery {
-    type Response = Option<LogPosition>;
+layout!(struct LeaderQuery { 0 });
 
+impl ShardCall for LeaderQuery {
+    const TAG: u8 = request_tag::LEADER;
+    type Response = Option<LogPosition>;
+}
+
+impl ShardRequest for LeaderQuery {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(self.0)
     }
 
-    fn is_read_only(&self) -> bool {
+    fn is_safe_to_resend(&self) -> bool {
         true
     }
 
     async fn serve(&self, _: &RequestRouter, shard: &Shard, _: Instant) -> AttemptResult<Self::Response> {
         Ok(shard.leader_position())
-    }
-
-    fn encode_request(&self, out: &mut impl ByteSink) {
-        (request_tag::LEADER, self.0).put(out);
-    }
-
-    fn encode_response(&self, position: &Self::Response, out: &mut impl ByteSink) {
-        (response_tag::LEADER, position).put(out);
-    }
-
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
-        expect_tag(tag, response_tag::LEADER)?;
-        input.read()
     }
 }
 

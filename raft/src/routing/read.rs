@@ -10,8 +10,8 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use tokio::time::Instant;
 
 use super::RequestRouter;
-use super::forward::{expect_tag, request_tag, response_tag};
-use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use super::forward::{request_tag, response_tag};
+use super::request::{AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest, expect_tag};
 use crate::mutant::Mutant;
 use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, KeyScanRangeAndLimits, ReadConsistency, RequestRefusal,
@@ -81,14 +81,30 @@ impl ReadQueryWireCodec for Vec<RedisCall> {
     }
 }
 
-impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
+impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
     type Response = ShardResponse<Q::Body>;
 
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (Q::REQUEST_TAG, self.consistency, &self.query).put(out);
+    }
+
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
+        (Q::RESPONSE_TAG, &response.header, response.guarantee).put(out);
+        Q::encode_body(&response.body, out);
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        expect_tag(tag, Q::RESPONSE_TAG)?;
+        Ok(ShardResponse::new(input.read()?, input.read()?, Q::decode_body(input)?))
+    }
+}
+
+impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     fn destination(&self) -> ShardDestination {
         ShardDestination::OwnerOf(self.query.slot().expect("a client's read concerns a key"))
     }
 
-    fn is_read_only(&self) -> bool {
+    fn is_safe_to_resend(&self) -> bool {
         true
     }
 
@@ -117,51 +133,13 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         }))
     }
 
-    fn encode_request(&self, out: &mut impl ByteSink) {
-        (Q::REQUEST_TAG, self.consistency, &self.query).put(out);
-    }
-
-    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
-        (Q::RESPONSE_TAG, &response.header, response.guarantee).put(out);
-        Q::encode_body(&response.body, out);
-    }
-
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
-        expect_tag(tag, Q::RESPONSE_TAG)?;
-        Ok(ShardResponse::new(input.read()?, input.read()?, Q::decode_body(input)?))
-    }
-
     fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {
         add_transit_to_staleness(response, time, self.consistency)
     }
 }
 
-impl ShardRequest for ShardKeyScanRequest {
+impl ShardCodec for ShardKeyScanRequest {
     type Response = ShardResponse<ShardScanPage>;
-
-    fn destination(&self) -> ShardDestination {
-        ShardDestination::Shard(self.shard)
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-
-    fn is_client_read(&self) -> bool {
-        true
-    }
-
-    fn allows_any_replica(&self) -> bool {
-        matches!(self.consistency, ReadConsistency::Stale { .. })
-    }
-
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        let scanned = scan_shard(shard, &self.scan, self.consistency, deadline).await;
-        let (page, guarantee) = scanned.map_err(|failure| router.map_read_error(shard, failure))?;
-        let (applied, log_time, map_epoch) = (page.applied, page.log_time, page.epoch);
-        let header = ResponseHeader { applied, log_time, map_epoch, ..shard.response_header_and_state().0 };
-        Ok(ShardResponse::new(header, guarantee, page))
-    }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         let Self { shard, scan, consistency } = self;
@@ -188,27 +166,40 @@ impl ShardRequest for ShardKeyScanRequest {
         expect_tag(tag, response_tag::PAGE)?;
         Ok(ShardResponse::new(input.read()?, FreshnessGuarantee::Linearizable, input.read()?))
     }
+}
+
+impl ShardRequest for ShardKeyScanRequest {
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
+    }
+
+    fn is_safe_to_resend(&self) -> bool {
+        true
+    }
+
+    fn is_client_read(&self) -> bool {
+        true
+    }
+
+    fn allows_any_replica(&self) -> bool {
+        matches!(self.consistency, ReadConsistency::Stale { .. })
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        let scanned = scan_shard(shard, &self.scan, self.consistency, deadline).await;
+        let (page, guarantee) = scanned.map_err(|failure| router.map_read_error(shard, failure))?;
+        let (applied, log_time, map_epoch) = (page.applied, page.log_time, page.epoch);
+        let header = ResponseHeader { applied, log_time, map_epoch, ..shard.response_header_and_state().0 };
+        Ok(ShardResponse::new(header, guarantee, page))
+    }
 
     fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {
         add_transit_to_staleness(response, time, self.consistency)
     }
 }
 
-impl ShardRequest for ClusterMapVersionRequest {
+impl ShardCodec for ClusterMapVersionRequest {
     type Response = SlotMapEpoch;
-
-    fn destination(&self) -> ShardDestination {
-        ShardDestination::Shard(ShardId::META)
-    }
-
-    fn is_read_only(&self) -> bool {
-        true
-    }
-
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<SlotMapEpoch> {
-        shard.linearizable_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
-        Ok(shard.read_applied_state().state.cluster_map().version())
-    }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         request_tag::REQUEST_MAP_VERSION.put(out);
@@ -221,6 +212,21 @@ impl ShardRequest for ClusterMapVersionRequest {
     fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<SlotMapEpoch, DecodeError> {
         expect_tag(tag, response_tag::RESPONSE_MAP)?;
         input.read().map(|(version, _changed): (SlotMapEpoch, bool)| version)
+    }
+}
+
+impl ShardRequest for ClusterMapVersionRequest {
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(ShardId::META)
+    }
+
+    fn is_safe_to_resend(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<SlotMapEpoch> {
+        shard.linearizable_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
+        Ok(shard.read_applied_state().state.cluster_map().version())
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{GroupId, NodeId, ShardId, Slot};
-use steadfast_codec::{ByteSink, DecodeError};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -14,31 +14,72 @@ use crate::node::api::{ForwardingMode, RequestError, RequestRefusal, UnknownOutc
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 
-/// Something that is asked of one shard, with a response of its own type.
-pub(crate) trait ShardRequest: Send + Sync + Sized {
+/// Declares the bytes of a [forwarded](super::forward) request: one tag precedes both the request and its response.
+pub(crate) trait ShardCall: Encode {
+    const TAG: u8;
+    type Response: Encode + Decode + Send;
+}
+
+/// The bytes of a forwarded request and of its response. Every [`ShardCall`] has this trait. Reads and writes implement
+/// it themselves, because their tags and layouts depend on their contents.
+pub(crate) trait ShardCodec {
     type Response: Send;
 
-    fn destination(&self) -> ShardDestination;
+    /// Appends the request, beginning with a tag.
+    fn encode_request(&self, out: &mut impl ByteSink);
 
-    /// A read-only request may be resent whatever its outcome.
-    fn is_read_only(&self) -> bool;
+    /// Appends the request's response, beginning with a tag.
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink);
 
-    /// Whether its sender may stop waiting for a node that no longer leads, without losing the outcome.
-    fn can_be_abandoned(&self) -> bool {
-        self.is_read_only()
+    /// Reads the response that follows `tag`.
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError>;
+}
+
+impl<Call: ShardCall> ShardCodec for Call {
+    type Response = Call::Response;
+
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (Call::TAG, self).put(out);
     }
 
-    /// Whether it is a client's read: frequent, and free to overtake other requests on its way to a peer.
+    fn encode_response(&self, response: &Call::Response, out: &mut impl ByteSink) {
+        (Call::TAG, response).put(out);
+    }
+
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Call::Response, DecodeError> {
+        expect_tag(tag, Call::TAG)?;
+        input.read()
+    }
+}
+
+/// Refuses a response to another kind of request.
+pub(super) fn expect_tag(tag: u8, expected: u8) -> Result<(), DecodeError> {
+    if tag == expected { Ok(()) } else { Err(DecodeError::UnknownTag { what: "verdict", tag }) }
+}
+
+/// Something that is asked of one shard: where it goes, when it may be sent again, and how a replica serves it.
+pub(crate) trait ShardRequest: ShardCodec + Send + Sync + Sized {
+    fn destination(&self) -> ShardDestination;
+
+    /// Whether the request may be sent again when its outcome is unknown: it only reads, or is idempotent.
+    fn is_safe_to_resend(&self) -> bool;
+
+    /// Whether the request's sender may stop waiting for a node that no longer leads, without losing the outcome.
+    fn can_be_abandoned(&self) -> bool {
+        self.is_safe_to_resend()
+    }
+
+    /// Whether the request is a client's read: frequent, and free to overtake other requests on its way to a peer.
     fn is_client_read(&self) -> bool {
         false
     }
 
-    /// Whether any replica may serve it, not the leader's alone.
+    /// Whether any replica may serve the request, not the leader's alone.
     fn allows_any_replica(&self) -> bool {
         false
     }
 
-    /// Tries it once, here or at a peer.
+    /// Tries the request once, here or at a peer.
     fn attempt(
         &self,
         router: &RequestRouter,
@@ -47,7 +88,7 @@ pub(crate) trait ShardRequest: Send + Sync + Sized {
         router.attempt(self, attempt)
     }
 
-    /// Serves it with the local replica.
+    /// Serves the request with the local replica.
     fn serve(
         &self,
         router: &RequestRouter,
@@ -55,7 +96,7 @@ pub(crate) trait ShardRequest: Send + Sync + Sized {
         deadline: Instant,
     ) -> impl Future<Output = AttemptResult<Self::Response>> + Send;
 
-    /// Serves it linearizably with a replica that does not lead, if that is possible.
+    /// Serves the request linearizably with a replica that does not lead, if that is possible.
     fn serve_at_follower<'a>(
         &'a self,
         _router: &'a RequestRouter,
@@ -64,15 +105,6 @@ pub(crate) trait ShardRequest: Send + Sync + Sized {
     ) -> Option<BoxFuture<'a, AttemptResult<Self::Response>>> {
         None
     }
-
-    /// Appends it is [forwarded](super::forward), beginning with a tag.
-    fn encode_request(&self, out: &mut impl ByteSink);
-
-    /// Appends its response, beginning with a tag.
-    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink);
-
-    /// Reads the response that follows `tag`.
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError>;
 
     /// Accounts for the time that a peer's response took.
     fn add_transit_time(&self, _response: &mut Self::Response, _time: Duration) -> Result<(), RequestRefusal> {

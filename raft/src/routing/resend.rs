@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ReleaseVersion, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, layout, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
 use steadfast_state::entry::reply::WriteResult;
@@ -29,8 +29,10 @@ use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::cross_shard::queue::RequestOrigin;
-use super::forward::{expect_tag, request_tag, response_tag};
-use super::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use super::forward::request_tag;
+use super::request::{
+    Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardCodec, ShardDestination, ShardRequest,
+};
 use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, FreshnessGuarantee, RequestError, ShardResponse, WriteTimings};
 use crate::replica::Shard;
@@ -179,28 +181,8 @@ impl RequestRouter {
     }
 }
 
-impl ShardRequest for TaggedWrite<&WriteRequest> {
+impl ShardCodec for TaggedWrite<&WriteRequest> {
     type Response = ShardResponse<WriteResult>;
-
-    fn destination(&self) -> ShardDestination {
-        ShardDestination::Shard(self.shard)
-    }
-
-    fn is_read_only(&self) -> bool {
-        false
-    }
-
-    fn can_be_abandoned(&self) -> bool {
-        true
-    }
-
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        if self.shard == ShardId::META {
-            let origin = RequestOrigin { tag: self.tag, scheduled_flush: None };
-            return Box::pin(router.coordinate(shard, self.request, origin, deadline)).await;
-        }
-        router.serve_write(shard, self.request, Some(self.tag), deadline).await
-    }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         (request_tag::TAGGED_WRITE, self.shard, self.tag, self.request).put(out);
@@ -221,18 +203,70 @@ impl ShardRequest for TaggedWrite<&WriteRequest> {
     }
 }
 
-const NOT_APPLIED: u8 = 0;
-const APPLIED: u8 = 1;
-const FORGOTTEN: u8 = 2;
-
-impl ShardRequest for OutcomeQuery {
-    type Response = WriteOutcome<ShardResponse<WriteResult>>;
-
+impl ShardRequest for TaggedWrite<&WriteRequest> {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(self.shard)
     }
 
-    fn is_read_only(&self) -> bool {
+    fn is_safe_to_resend(&self) -> bool {
+        false
+    }
+
+    fn can_be_abandoned(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        if self.shard == ShardId::META {
+            let origin = RequestOrigin { tag: self.tag, scheduled_flush: None };
+            return Box::pin(router.coordinate(shard, self.request, origin, deadline)).await;
+        }
+        router.serve_write(shard, self.request, Some(self.tag), deadline).await
+    }
+}
+
+const NOT_APPLIED: u8 = 0;
+const APPLIED: u8 = 1;
+const FORGOTTEN: u8 = 2;
+
+impl Encode for WriteOutcome<ShardResponse<WriteResult>> {
+    fn put(&self, out: &mut impl ByteSink) {
+        match self {
+            Self::Applied(response) => {
+                (APPLIED, &response.header).put(out);
+                AnyWriteResult.put(&response.body, out);
+            }
+            Self::NotApplied => NOT_APPLIED.put(out),
+            Self::Forgotten => FORGOTTEN.put(out),
+        }
+    }
+}
+
+impl Decode for WriteOutcome<ShardResponse<WriteResult>> {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
+            APPLIED => {
+                let (header, result) = (input.read()?, AnyWriteResult.get(input)?);
+                Self::Applied(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result))
+            }
+            NOT_APPLIED => Self::NotApplied,
+            FORGOTTEN => Self::Forgotten,
+            tag => return Err(DecodeError::UnknownTag { what: "outcome", tag }),
+        })
+    }
+}
+
+impl ShardCall for OutcomeQuery {
+    const TAG: u8 = request_tag::OUTCOME;
+    type Response = WriteOutcome<ShardResponse<WriteResult>>;
+}
+
+impl ShardRequest for OutcomeQuery {
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
+    }
+
+    fn is_safe_to_resend(&self) -> bool {
         true
     }
 
@@ -251,35 +285,6 @@ impl ShardRequest for OutcomeQuery {
             }
             WriteOutcome::NotApplied => WriteOutcome::NotApplied,
             WriteOutcome::Forgotten => WriteOutcome::Forgotten,
-        })
-    }
-
-    fn encode_request(&self, out: &mut impl ByteSink) {
-        (request_tag::OUTCOME, self).put(out);
-    }
-
-    fn encode_response(&self, outcome: &Self::Response, out: &mut impl ByteSink) {
-        response_tag::OUTCOME.put(out);
-        match outcome {
-            WriteOutcome::Applied(response) => {
-                (APPLIED, &response.header).put(out);
-                AnyWriteResult.put(&response.body, out);
-            }
-            WriteOutcome::NotApplied => NOT_APPLIED.put(out),
-            WriteOutcome::Forgotten => FORGOTTEN.put(out),
-        }
-    }
-
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
-        expect_tag(tag, response_tag::OUTCOME)?;
-        Ok(match input.read()? {
-            APPLIED => {
-                let (header, result) = (input.read()?, AnyWriteResult.get(input)?);
-                WriteOutcome::Applied(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result))
-            }
-            NOT_APPLIED => WriteOutcome::NotApplied,
-            FORGOTTEN => WriteOutcome::Forgotten,
-            tag => return Err(DecodeError::UnknownTag { what: "outcome", tag }),
         })
     }
 }

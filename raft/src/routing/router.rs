@@ -71,7 +71,7 @@ impl RequestRouter {
             let attempt = Attempt { target: &target, route, leader_hint: told, tries, started, deadline };
             let leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
-                Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_read_only() => {
+                Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_safe_to_resend() => {
                     target.group().and_then(|group| self.remote_leaders.recent_leader(group))
                 }
                 Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::DiskFull { node })))

@@ -12,8 +12,10 @@ use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
 
 use super::RequestRouter;
-use super::forward::{expect_tag, request_tag, response_tag};
-use super::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use super::forward::{request_tag, response_tag};
+use super::request::{
+    Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest, expect_tag,
+};
 use crate::mutant::Mutant;
 use crate::node::api::{
     FreshnessGuarantee, InflightLimitKind, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
@@ -40,28 +42,8 @@ pub(crate) struct ShardAdminCommandRequest {
     pub(crate) command: LogCommand,
 }
 
-impl ShardRequest for WriteRequest {
+impl ShardCodec for WriteRequest {
     type Response = ShardResponse<WriteResult>;
-
-    fn destination(&self) -> ShardDestination {
-        ShardDestination::OwnerOf(self.slot().expect("a client's write concerns a key"))
-    }
-
-    fn is_read_only(&self) -> bool {
-        Self::is_read_only(self)
-    }
-
-    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
-        if attempt.can_tag() && !self.is_read_only() {
-            router.attempt_tagged(self, attempt).await
-        } else {
-            router.attempt(self, attempt).await
-        }
-    }
-
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        router.serve_write(shard, self, None, deadline).await
-    }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         (request_tag::REQUEST_WRITE, self).put(out);
@@ -81,28 +63,30 @@ impl ShardRequest for WriteRequest {
     }
 }
 
-impl ShardRequest for KeylessWriteRequest {
-    type Response = ShardResponse<WriteResult>;
-
+impl ShardRequest for WriteRequest {
     fn destination(&self) -> ShardDestination {
-        ShardDestination::Shard(self.shard)
+        ShardDestination::OwnerOf(self.slot().expect("a client's write concerns a key"))
     }
 
-    fn is_read_only(&self) -> bool {
-        false
+    fn is_safe_to_resend(&self) -> bool {
+        self.is_read_only()
     }
 
     async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
-        if attempt.can_tag() {
-            router.attempt_tagged(&self.request, attempt).await
+        if attempt.can_tag() && !self.is_read_only() {
+            router.attempt_tagged(self, attempt).await
         } else {
             router.attempt(self, attempt).await
         }
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        router.serve_write(shard, &self.request, None, deadline).await
+        router.serve_write(shard, self, None, deadline).await
     }
+}
+
+impl ShardCodec for KeylessWriteRequest {
+    type Response = ShardResponse<WriteResult>;
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         (request_tag::REQUEST_CHANGE, self.shard, &self.request).put(out);
@@ -117,33 +101,31 @@ impl ShardRequest for KeylessWriteRequest {
     }
 }
 
-impl ShardRequest for ShardAdminCommandRequest {
-    /// The version of the map or of the shard's slots, and whether the map changed.
-    type Response = (SlotMapEpoch, bool);
-
+impl ShardRequest for KeylessWriteRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(self.shard)
     }
 
-    fn is_read_only(&self) -> bool {
+    fn is_safe_to_resend(&self) -> bool {
         false
     }
 
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
-            LogCommandResult::Owned { epoch } => Ok((epoch, false)),
-            LogCommandResult::Meta { version, changed } => Ok((version, changed)),
-            LogCommandResult::Locked => Err(ServeAttemptError::Retry(None)),
-            LogCommandResult::Restore(refusal) => Err(RequestRefusal::Restore(refusal).into()),
-            LogCommandResult::Write(_)
-            | LogCommandResult::TwoPhase { .. }
-            | LogCommandResult::WrongShard { .. }
-            | LogCommandResult::OverLimit(_)
-            | LogCommandResult::NoUpload => {
-                unreachable!("only a write has these results")
-            }
+    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
+        if attempt.can_tag() {
+            router.attempt_tagged(&self.request, attempt).await
+        } else {
+            router.attempt(self, attempt).await
         }
     }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        router.serve_write(shard, &self.request, None, deadline).await
+    }
+}
+
+impl ShardCodec for ShardAdminCommandRequest {
+    /// The version of the map or of the shard's slots, and whether the map changed.
+    type Response = (SlotMapEpoch, bool);
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         (request_tag::REQUEST_CHANGE, self.shard, &self.command).put(out);
@@ -164,6 +146,32 @@ impl ShardRequest for ShardAdminCommandRequest {
         }
         expect_tag(tag, response_tag::RESPONSE_MAP)?;
         input.read()
+    }
+}
+
+impl ShardRequest for ShardAdminCommandRequest {
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
+    }
+
+    fn is_safe_to_resend(&self) -> bool {
+        false
+    }
+
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
+            LogCommandResult::Owned { epoch } => Ok((epoch, false)),
+            LogCommandResult::Meta { version, changed } => Ok((version, changed)),
+            LogCommandResult::Locked => Err(ServeAttemptError::Retry(None)),
+            LogCommandResult::Restore(refusal) => Err(RequestRefusal::Restore(refusal).into()),
+            LogCommandResult::Write(_)
+            | LogCommandResult::TwoPhase { .. }
+            | LogCommandResult::WrongShard { .. }
+            | LogCommandResult::OverLimit(_)
+            | LogCommandResult::NoUpload => {
+                unreachable!("only a write has these results")
+            }
+        }
     }
 }
 

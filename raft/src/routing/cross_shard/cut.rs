@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use steadfast_codec::types::ShardId;
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
+use steadfast_codec::{ByteSink, Encode};
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
@@ -15,8 +14,8 @@ use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
 use crate::replica::stages::{StageTerms, StageTicket};
 use crate::routing::RequestRouter;
-use crate::routing::forward::{expect_tag, request_tag, response_tag};
-use crate::routing::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use crate::routing::forward::request_tag;
+use crate::routing::request::{AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
 /// How long a shard that is slow to be held may pause the writes of the others. Each attempt doubles it, up to the last.
 const HOLD_TIMES: [Duration; 4] =
@@ -28,6 +27,10 @@ pub(crate) type Cut = Vec<(ShardId, StageTicket)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::routing) struct CutRequest;
+
+impl Encode for CutRequest {
+    fn put(&self, _out: &mut impl ByteSink) {}
+}
 
 impl RequestRouter {
     /// All nodes must run 0.3.
@@ -58,14 +61,17 @@ impl RequestRouter {
     }
 }
 
-impl ShardRequest for CutRequest {
+impl ShardCall for CutRequest {
+    const TAG: u8 = request_tag::CUT;
     type Response = Cut;
+}
 
+impl ShardRequest for CutRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(ShardId::META)
     }
 
-    fn is_read_only(&self) -> bool {
+    fn is_safe_to_resend(&self) -> bool {
         true
     }
 
@@ -85,18 +91,5 @@ impl ShardRequest for CutRequest {
             }
         }
         Err(ServeAttemptError::Retry(None))
-    }
-
-    fn encode_request(&self, out: &mut impl ByteSink) {
-        request_tag::CUT.put(out);
-    }
-
-    fn encode_response(&self, cut: &Cut, out: &mut impl ByteSink) {
-        (response_tag::CUT, cut).put(out);
-    }
-
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Cut, DecodeError> {
-        expect_tag(tag, response_tag::CUT)?;
-        input.read()
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout};
+use steadfast_codec::{Encode, layout};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
@@ -15,8 +15,8 @@ use crate::replica::Shard;
 use crate::replica::stages::{StageTerms, StageTicket};
 use crate::replica::write::submit::HeldEntry;
 use crate::routing::RequestRouter;
-use crate::routing::forward::{expect_tag, request_tag, response_tag};
-use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use crate::routing::forward::request_tag;
+use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::routing) struct ParticipantRequest {
@@ -98,15 +98,18 @@ impl RequestRouter {
     }
 }
 
-impl ShardRequest for ParticipantRequest {
+impl ShardCall for ParticipantRequest {
+    const TAG: u8 = request_tag::PARTICIPANT;
     type Response = ParticipantReply;
+}
 
+impl ShardRequest for ParticipantRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(self.shard)
     }
 
     /// The others are idempotent, or refused the second time.
-    fn is_read_only(&self) -> bool {
+    fn is_safe_to_resend(&self) -> bool {
         !matches!(self.step, ParticipantStep::Ask { .. })
     }
 
@@ -160,19 +163,6 @@ impl ShardRequest for ParticipantRequest {
             }
         };
         Ok(if is_accepted { ParticipantReply::Accepted } else { ParticipantReply::Refused })
-    }
-
-    fn encode_request(&self, out: &mut impl ByteSink) {
-        (request_tag::PARTICIPANT, self).put(out);
-    }
-
-    fn encode_response(&self, reply: &ParticipantReply, out: &mut impl ByteSink) {
-        (response_tag::PARTICIPANT, reply).put(out);
-    }
-
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<ParticipantReply, DecodeError> {
-        expect_tag(tag, response_tag::PARTICIPANT)?;
-        input.read()
     }
 }
 

@@ -26,7 +26,7 @@ use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::scripts::{time_after_trial, trial_of};
 use crate::replica::write::tags::TermTag;
 use crate::routing::RequestRouter;
-use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest};
 use crate::routing::write::overloaded_error;
 
 /// The time for which shards are held if nothing asks for more. It is how long a stalled participant delays others.
@@ -37,24 +37,8 @@ const BYTES_PER_HOLD_MS: usize = 4 << 10;
 /// A request on its way to the coordinator. It travels as a tagged write.
 struct CrossShardWrite<'a>(&'a WriteRequest);
 
-impl ShardRequest for CrossShardWrite<'_> {
+impl ShardCodec for CrossShardWrite<'_> {
     type Response = ShardResponse<WriteResult>;
-
-    fn destination(&self) -> ShardDestination {
-        ShardDestination::Shard(ShardId::META)
-    }
-
-    fn is_read_only(&self) -> bool {
-        self.0.is_read_only() || self.0.batch_options().is_some() && !self.0.calls().any(|call| call.is_write())
-    }
-
-    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
-        router.attempt_tagged(self.0, attempt).await
-    }
-
-    async fn serve(&self, _: &RequestRouter, _: &Shard, _: Instant) -> AttemptResult<Self::Response> {
-        unreachable!("it is served with its tag")
-    }
 
     fn encode_request(&self, out: &mut impl ByteSink) {
         self.0.encode_request(out);
@@ -66,6 +50,24 @@ impl ShardRequest for CrossShardWrite<'_> {
 
     fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
         self.0.decode_response(tag, input)
+    }
+}
+
+impl ShardRequest for CrossShardWrite<'_> {
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(ShardId::META)
+    }
+
+    fn is_safe_to_resend(&self) -> bool {
+        self.0.is_read_only() || self.0.batch_options().is_some() && !self.0.calls().any(|call| call.is_write())
+    }
+
+    async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
+        router.attempt_tagged(self.0, attempt).await
+    }
+
+    async fn serve(&self, _: &RequestRouter, _: &Shard, _: Instant) -> AttemptResult<Self::Response> {
+        unreachable!("it is served with its tag")
     }
 }
 

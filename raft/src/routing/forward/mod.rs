@@ -9,10 +9,11 @@
 //!             5 scan        shard u32 | scan, see [`answers`]
 //!             6 stale scan  shard u32 | consistency | scan: those of 5 are linearizable
 //!             7 calls       consistency | calls
-//!             16 tagged     shard u32 | term | tag | command                   16 to 19: since 0.3
+//!             16 tagged     shard u32 | term | tag | command                   16 to 20: since 0.3
 //!             17 outcome    shard u32 | id | position
 //!             18 leader     shard u32
 //!             19 participant shard u32 | step
+//!             20 cut
 //!             21 sessions   consistency | command that only reads              since 0.4
 //!
 //!   verdict   version u8 = 1 | 0 not here    option leader u64
@@ -29,6 +30,7 @@
 //!                            | 17 outcome    0 not applied | 1 header | result | 2 forgotten
 //!                            | 18 leader     option position
 //!                            | 19 participant reply
+//!                            | 20 cut        count u16 | (shard u32 | grant) ...
 //!                            | 21 sessions   header | guarantee | 1 result, or 0 error
 //!   found     1 value | revision u64 | option expires in ms u64; 2 type u8 | the same
 //!   header    shard u32 | node u32 | option leader u64 | term u64 | replica u64 | applied u64
@@ -81,10 +83,6 @@ pub(super) mod response_tag {
     pub(crate) const PAGE: u8 = 7;
     pub(crate) const STALE_PAGE: u8 = 8;
     pub(crate) const RESPONSE_OUTPUTS: u8 = 9;
-    pub(crate) const OUTCOME: u8 = 17;
-    pub(crate) const LEADER: u8 = 18;
-    pub(crate) const PARTICIPANT: u8 = 19;
-    pub(crate) const CUT: u8 = 20;
     pub(crate) const SESSIONS: u8 = 21;
 }
 
@@ -164,9 +162,4 @@ pub(super) fn decode_response<R: ShardRequest>(
         tag => Ok(request.decode_response(tag, &mut input)?),
     };
     input.expect_end().map(|()| verdict)
-}
-
-/// Refuses a response to another kind of request.
-pub(super) fn expect_tag(tag: u8, expected: u8) -> Result<(), DecodeError> {
-    if tag == expected { Ok(()) } else { Err(DecodeError::UnknownTag { what: "verdict", tag }) }
 }
