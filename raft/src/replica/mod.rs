@@ -54,10 +54,10 @@ pub mod response;
 pub mod rpc;
 pub(crate) mod scrub;
 pub mod snapshots;
-pub(crate) mod stages;
 pub mod time;
 pub mod types;
 pub mod waits;
+pub(crate) mod workspaces;
 pub mod write;
 
 #[cfg(test)]
@@ -165,7 +165,7 @@ struct ShardInner {
     log: GroupLog,
     snapshots: ShardSnapshots,
     proposer: Proposer,
-    stages: stages::OpenStages,
+    workspaces: workspaces::OpenWorkspaces,
     reads: PendingReadQueue,
     long_reads: Arc<Semaphore>,
     /// Held while scripts are tried on a copy of the state.
@@ -254,7 +254,7 @@ impl Shard {
                 log,
                 snapshots,
                 proposer,
-                stages: stages::OpenStages::default(),
+                workspaces: workspaces::OpenWorkspaces::default(),
                 reads: PendingReadQueue::new(parts.reads_wait),
                 long_reads: parts.long_reads,
                 script_trial: Arc::default(),

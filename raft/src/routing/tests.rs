@@ -34,7 +34,7 @@ use crate::node::api::{
     RequestRefusal, ResponseHeader, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueOrType, ValueType,
 };
 use crate::replica::outcomes::WriteOutcome;
-use crate::replica::stages::StageTicket;
+use crate::replica::workspaces::HoldGrant;
 
 const LEFT: Duration = Duration::from_millis(1_500);
 const STALE: FreshnessGuarantee = FreshnessGuarantee::Stale { staleness: Duration::from_millis(3) };
@@ -195,7 +195,7 @@ fn calls_about_leaders_outcomes_and_commits_have_stable_bytes() {
     assert_eq!(encode_request(&step, LEFT), probe);
     assert_eq!(check_response_round_trip(&step, &Ok(ParticipantReply::Accepted)), hex("01 13 03"));
 
-    let held = StageTicket { token: 8, position, revision: Revision(9), time: LogTime(10) };
+    let held = HoldGrant { token: 8, position, revision: Revision(9), time: LogTime(10) };
     assert_eq!(after_header(encode_request(&CutRequest, LEFT)), hex("14"));
     assert_eq!(
         check_response_round_trip(&CutRequest, &Ok(vec![(ShardId(3), held)])),

@@ -122,7 +122,7 @@ async fn assert_counts_whole_and_once(host: &SimHost, keys @ [a, b, c]: [&str; 3
     assert_eq!(common_count(host, keys).await, sums.len());
 }
 
-/// A commit takes about 60 ms here, and each round moves the fault by 7 ms through it. Five nodes have remote stages.
+/// A commit takes about 60 ms here, and each round moves the fault by 7 ms through it. Five nodes have remote workspaces.
 fn assert_fault_is_a_pause(fault: impl AsyncFn(&[SimHost], &SimNetwork, usize) + Copy) {
     let first = crate::test_seed();
     for round in first..first + crate::test_rounds(8) {

@@ -19,13 +19,14 @@ use crate::replica::types::OpenraftLeaderId;
 /// Closes once the outcome of the holder's entry is known.
 type EntryInFlight = oneshot::Receiver<()>;
 
+/// Asks a leader's proposing loop to pause for at most `duration`, and to hand out the state at which it paused.
 #[derive(Debug)]
 pub(super) struct HoldRequest {
     pub(super) duration: Duration,
     pub(super) granted: oneshot::Sender<(Hold, AppliedReplicaState)>,
 }
 
-/// Dropping it lets the leader go on.
+/// A pause of a leader's proposals, at a known entry. Dropping the hold lets the leader go on.
 #[derive(Debug)]
 pub(crate) struct Hold {
     /// The last entry, which is of the leader's own term.
@@ -58,12 +59,12 @@ impl HoldRequest {
 }
 
 impl Hold {
-    /// Whether the leader has proposed nothing since it was granted.
+    /// Whether the leader has proposed nothing since the hold was granted.
     pub(crate) fn is_intact(&self) -> bool {
         !self.end.is_closed()
     }
 
-    /// Makes it last until the result is dropped. `None`: it has lapsed.
+    /// Makes the hold last until the result is dropped. `None`: the hold has lapsed.
     pub(super) fn extend_for_entry(self) -> Option<oneshot::Sender<()>> {
         let (done, in_flight) = oneshot::channel();
         self.end.send(in_flight).ok().map(|()| done)

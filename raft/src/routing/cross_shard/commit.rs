@@ -7,16 +7,16 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{Encode, limits};
-use steadfast_state::commands::cross_shard::keyspace::{Interruption, ShardPart};
+use steadfast_state::commands::cross_shard::keyspace::{CrossShardKeyspace, RunError, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
 use steadfast_state::entry::tag::TaggedCommand;
 use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
 use tokio::time::{Instant, timeout};
 
+use super::executor::{BatchExecutor, ExecutedBatch, ExecutedRequest};
 use super::participant::{ParticipantReply, ParticipantStep};
-use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest};
-use super::run::{BatchRun, RanBatch, RanRequest};
+use super::queue::{AttemptOutcome, QueuedRequest, RetryPlan};
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
@@ -28,18 +28,26 @@ use crate::routing::request::ServeAttemptError;
 
 /// How long an entry of a commit may take before the commit is aborted, or left in doubt.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the coordinator waits for the parts to be applied. After that their locks keep readers waiting.
+/// How long the coordinator waits for the parts to be applied. From then on, the parts' locks keep readers waiting.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
-/// No request makes a shard wait longer.
+/// The longest pause of a shard's writes that a request can ask for.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(10);
-/// How often an abort is logged again that could not be.
+/// How often the coordinator tries again to log an abort.
 const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Runs and commits the requests across shards, one batch at a time, while this node leads shard 0.
 struct Coordinator<'a> {
     router: &'a RequestRouter,
+    /// The number of the last commit that this node began.
     sequence: u64,
     /// A commit that may be prepared somewhere, and has no decision in the log.
     undecided: Option<CommitId>,
+}
+
+/// A request that has written in a batch, and whose sender must still be waiting when the batch is decided.
+struct Writer<'a> {
+    queued: &'a QueuedRequest,
+    executed: &'a ExecutedRequest,
 }
 
 /// Why a batch was not committed.
@@ -48,7 +56,7 @@ enum CommitFailure {
     Aborted,
     /// A participant has no room for one of the requests, or for all together.
     Refused(RequestRefusal),
-    /// The decision may yet be in the log.
+    /// The decision to commit was proposed, and may yet reach shard 0's log.
     InDoubt,
 }
 
@@ -74,64 +82,67 @@ impl Coordinator<'_> {
         let is_stale =
             |it: &mut QueuedRequest| !meta.as_ref().is_some_and(|m| it.origin.tag.is_valid(term, &m.write_outcomes()));
         for stale in batch.extract_if(.., is_stale) {
-            drop(stale.verdict.send(CommitVerdict::Failed(ServeAttemptError::Retry(None))));
+            drop(stale.outcome.send(AttemptOutcome::Failed(ServeAttemptError::Retry(None))));
         }
         let (Some(meta), Some(term)) = (meta, term) else { return };
         if let Some(id) = self.undecided.take().filter(|id| id.term == term) {
             self.log_abort(&meta, id).await;
         }
-        let Some(hold_time) = batch.iter().map(|it| it.needs.hold_time.min(HOLD_TIME_MAX)).max() else { return };
-        let mut run = BatchRun::new(router, term, hold_time, started + hold_time + ENTRY_TIMEOUT);
-        let Some(RanBatch { results, shards }) =
-            run.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
+        let Some(hold_time) = batch.iter().map(|it| it.plan.hold_time.min(HOLD_TIME_MAX)).max() else { return };
+        let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + ENTRY_TIMEOUT);
+        let Some(ExecutedBatch { results, shards }) =
+            executor.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
         else {
-            run.release(false).await;
+            executor.release().await;
             return batch
                 .into_iter()
-                .for_each(|it| drop(it.verdict.send(CommitVerdict::Failed(ServeAttemptError::Retry(None)))));
+                .for_each(|it| drop(it.outcome.send(AttemptOutcome::Failed(ServeAttemptError::Retry(None)))));
         };
         queue.push_front(batch.split_off(results.len()));
         let held_for = started.elapsed();
         queue.stats.hold_seconds.observe(held_for.as_secs_f64());
         queue.stats.batch_requests.observe(batch.len() as f64);
 
-        let outcome = if results.iter().any(|it| it.result == Err(Interruption::StageLost)) {
-            run.release(false).await;
+        let outcome = if results.iter().any(ExecutedRequest::has_lost_workspace) {
+            executor.release().await;
             Err(CommitFailure::Aborted)
         } else if shards.written_bytes() == 0 {
             drop(shards);
-            run.release(true).await.then_some(()).ok_or(CommitFailure::Aborted)
+            executor.validate().await.then_some(()).ok_or(CommitFailure::Aborted)
         } else {
-            self.sequence += 1;
-            let id = CommitId { term, sequence: self.sequence };
-            let writers: Vec<_> = batch.iter().zip(&results).filter(|(_, ran)| ran.has_written).collect();
-            self.commit(&meta, run, (id, shards.into_parts(id)), &writers).await
+            let writers = batch.iter().zip(&results).map(|(queued, executed)| Writer { queued, executed });
+            let writers: Vec<_> = writers.filter(|writer| writer.executed.has_written).collect();
+            self.commit(&meta, executor, shards, &writers).await
         };
         queue.stats.aborts.inc_by(outcome.is_err().into());
         queue.pacer.expect_writes_after_replies(batch.len(), started.elapsed());
         // A hold may have lapsed while the batch ran, or on the way to its leader.
-        let needs = BatchNeeds { is_alone: false, hold_time: 3 * held_for };
-        let is_alone = batch.len() == 1;
-        for (request, ran) in batch.into_iter().zip(results) {
-            drop(request.verdict.send(verdict_for(ran, outcome.as_ref().err(), needs, is_alone)));
+        let plan = RetryPlan { runs_alone: false, hold_time: 3 * held_for };
+        let was_alone = batch.len() == 1;
+        for (request, executed) in batch.into_iter().zip(results) {
+            drop(request.outcome.send(attempt_outcome(executed, outcome.as_ref().err(), plan, was_alone)));
         }
     }
 
+    /// Commits a batch in two phases: every participant prepares, shard 0 decides, and every participant finishes.
     async fn commit(
         &mut self,
         meta: &Shard,
-        mut run: BatchRun<'_>,
-        (id, mut parts): (CommitId, Vec<(ShardId, ShardPart)>),
-        writers: &[(&QueuedRequest, &RanRequest)],
+        mut executor: BatchExecutor<'_>,
+        shards: CrossShardKeyspace,
+        writers: &[Writer<'_>],
     ) -> Result<(), CommitFailure> {
+        self.sequence += 1;
+        let id = CommitId { term: executor.options.coordinator, sequence: self.sequence };
+        let mut parts = shards.into_parts(id);
         parts.retain(|(_, part)| !part.writes.is_empty() || !Mutant::ReadsNotPrepared.is_enabled());
         let participants: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
         let votes = parts.into_iter().zip(growths).map(|((shard, part), growth_bytes)| {
-            let ticket = run.held.remove(&shard).expect("a shard is held before it is used");
-            self.prepare(shard, ticket.token, part, growth_bytes)
+            let grant = executor.held.remove(&shard).expect("a shard is held before it is used");
+            self.prepare(shard, grant.token, part, growth_bytes)
         });
-        let (votes, _) = join(join_all(votes), run.release(false)).await;
+        let (votes, ()) = join(join_all(votes), executor.release()).await;
         let decided = match votes.into_iter().filter_map(Result::err).max_by_key(CommitFailure::is_refusal) {
             Some(failure) if !Mutant::CommitWithoutVotes.is_enabled() => Err(failure),
             Some(_) | None => self.decide(meta, id, participants.clone(), writers).await,
@@ -141,7 +152,7 @@ impl Coordinator<'_> {
         }
         let (router, deadline) = (self.router, Instant::now() + FINISH_TIMEOUT);
         let finish = ParticipantStep::Log(TwoPhaseStep::Finish { id, is_committed: decided.is_ok() });
-        // One that is not reached looks the decision up in shard 0.
+        // A participant that is not reached looks the decision up in shard 0.
         let finished = join_all(participants.iter().map(|it| router.ask_participant(*it, finish.clone(), deadline)));
         if decided.is_ok() {
             router.coordinator.stats.commits.inc();
@@ -183,18 +194,18 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Logs a decision, with the results that the nodes of `writers` look up should this one die.
+    /// Logs a decision, with the results that the nodes of `writers` look up should the coordinator die.
     async fn decide(
         &self,
         meta: &Shard,
         id: CommitId,
         participants: Vec<ShardId>,
-        writers: &[(&QueuedRequest, &RanRequest)],
+        writers: &[Writer<'_>],
     ) -> Result<(), CommitFailure> {
         let (step, deadline) = (TwoPhaseStep::Decide { id, participants }, Instant::now() + ENTRY_TIMEOUT);
         let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
-        let tags = writers.iter().filter_map(|(queued, ran)| {
-            let result = precomputed_result(ran.result.as_ref().ok()?.as_ref().ok()?, &mut room_bytes);
+        let tags = writers.iter().filter_map(|Writer { queued, executed }| {
+            let result = precomputed_result(executed.result.as_ref().ok()?, &mut room_bytes);
             Some(TaggedCommand { position: 0, tag: queued.origin.tag.tag, result })
         });
         let tags: Vec<_> = tags.collect();
@@ -207,13 +218,13 @@ impl Coordinator<'_> {
         let is_awaited = |it: &QueuedRequest| {
             it.origin.tag.is_valid(Some(id.term), &meta.write_outcomes())
                 && it.origin.scheduled_flush.is_none_or(|time| Some(time) == scheduled)
-                && it.claim.try_claim()
+                && it.withdrawal.try_claim()
         };
-        if !writers.iter().all(|(queued, _)| is_awaited(queued)) {
+        if !writers.iter().all(|writer| is_awaited(writer.queued)) {
             return Err(CommitFailure::Aborted);
         }
         let ended_flush =
-            writers.iter().find_map(|(queued, _)| queued.origin.scheduled_flush).map(MetaCommand::EndFlush);
+            writers.iter().find_map(|writer| writer.queued.origin.scheduled_flush).map(MetaCommand::EndFlush);
         let commands = [LogCommand::TwoPhase(step)].into_iter().chain(ended_flush.map(LogCommand::Meta)).collect();
         match meta.propose_held(hold, HeldEntry { commands, tags }, room, deadline).await {
             Ok(true) => Ok(()),
@@ -222,7 +233,7 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Records an abort for the participants that miss their `Finish`, or prepare after it.
+    /// Records an abort for the participants that miss their `Finish`, or that prepare after the abort.
     async fn log_abort(&mut self, meta: &Shard, id: CommitId) {
         self.undecided = self.decide(meta, id, Vec::new(), &[]).await.is_err().then_some(id);
     }
@@ -251,16 +262,24 @@ fn is_out_of_room(refusal: &RequestRefusal) -> bool {
     matches!(refusal, DiskFull { .. } | KeyFull { .. } | LogFull { .. } | MemoryFull { .. })
 }
 
-fn verdict_for(ran: RanRequest, failure: Option<&CommitFailure>, needs: BatchNeeds, was_alone: bool) -> CommitVerdict {
-    match (ran.result, failure) {
-        (Err(why), _) => CommitVerdict::Interrupted(why),
-        (Ok(Ok(result)), None) => CommitVerdict::Done(result),
-        (Ok(Err(violation)), None) => CommitVerdict::Failed(RequestRefusal::OverLimit(violation.into()).into()),
-        (_, Some(CommitFailure::Refused(refusal))) if was_alone => CommitVerdict::Failed(refusal.clone().into()),
-        (_, Some(CommitFailure::Refused(_))) => CommitVerdict::Aborted(BatchNeeds { is_alone: true, ..needs }),
-        (_, Some(CommitFailure::InDoubt)) if ran.has_written => {
-            CommitVerdict::Failed(UnknownOutcomeCause::LeaderChanged { shard: ShardId::META }.into())
+/// Combines a request's own result with the fate of its batch.
+fn attempt_outcome(
+    executed: ExecutedRequest,
+    failure: Option<&CommitFailure>,
+    plan: RetryPlan,
+    was_alone: bool,
+) -> AttemptOutcome {
+    match (executed.result, failure) {
+        (Err(RunError::Interrupted(why)), _) => AttemptOutcome::Interrupted(why),
+        (Ok(result), None) => AttemptOutcome::Done(result),
+        (Err(RunError::OverLimit(violation)), None) => {
+            AttemptOutcome::Failed(RequestRefusal::OverLimit(violation.into()).into())
         }
-        (_, Some(CommitFailure::Aborted | CommitFailure::InDoubt)) => CommitVerdict::Aborted(needs),
+        (_, Some(CommitFailure::Refused(refusal))) if was_alone => AttemptOutcome::Failed(refusal.clone().into()),
+        (_, Some(CommitFailure::Refused(_))) => AttemptOutcome::Aborted(RetryPlan { runs_alone: true, ..plan }),
+        (_, Some(CommitFailure::InDoubt)) if executed.has_written => {
+            AttemptOutcome::Failed(UnknownOutcomeCause::LeaderChanged { shard: ShardId::META }.into())
+        }
+        (_, Some(CommitFailure::Aborted | CommitFailure::InDoubt)) => AttemptOutcome::Aborted(plan),
     }
 }

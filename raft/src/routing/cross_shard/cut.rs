@@ -12,19 +12,20 @@ use super::participant::{ParticipantReply, ParticipantStep};
 use crate::backup::shards_in_order;
 use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
-use crate::replica::stages::{StageTerms, StageTicket};
+use crate::replica::workspaces::{HoldGrant, HoldOptions};
 use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
-/// How long a shard that is slow to be held may pause the writes of the others. Each attempt doubles it, up to the last.
+/// How long a shard that is slow to be held may pause the writes of the others. There is one time for each attempt.
 const HOLD_TIMES: [Duration; 4] =
     [Duration::from_millis(40), Duration::from_millis(80), Duration::from_millis(160), Duration::from_millis(320)];
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Each ticket names a leader and the state that it keeps, in the order of a backup.
-pub(crate) type Cut = Vec<(ShardId, StageTicket)>;
+/// The state of all shards at one instant, in the order of a backup. A grant names the leader that keeps a shard's state.
+pub(crate) type Cut = Vec<(ShardId, HoldGrant)>;
 
+/// Asks the coordinator to have every shard's leader keep its state of one and the same instant, for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::routing) struct CutRequest;
 
@@ -33,26 +34,26 @@ impl Encode for CutRequest {
 }
 
 impl RequestRouter {
-    /// All nodes must run 0.3.
+    /// Has the leaders keep the state of all shards at one instant. All nodes must run 0.3.
     pub(crate) async fn cut_all_shards(&self, deadline: Instant) -> Result<Cut, RequestError> {
         self.route_and_serve_with_retries(&CutRequest, ForwardingMode::Proxy, deadline).await
     }
 
-    async fn try_cut(&self, shards: &[ShardId], terms: StageTerms) -> Option<Cut> {
+    async fn try_cut(&self, shards: &[ShardId], options: HoldOptions) -> Option<Cut> {
         let _turn = self.coordinator.turn.lock().await;
-        let deadline = Instant::now() + terms.hold_time;
+        let deadline = Instant::now() + options.hold_time;
         let hold =
-            async |shard: ShardId| match self.ask_participant(shard, ParticipantStep::Hold(terms), deadline).await {
-                Ok(ParticipantReply::Held(ticket)) => Some((shard, ticket)),
+            async |shard: ShardId| match self.ask_participant(shard, ParticipantStep::Hold(options), deadline).await {
+                Ok(ParticipantReply::Held(grant)) => Some((shard, grant)),
                 Ok(_) | Err(_) => None,
             };
         let cut: Cut = join_all(shards.iter().copied().map(hold)).await.into_iter().flatten().collect();
         let (is_whole, deadline) = (cut.len() == shards.len(), Instant::now() + CONFIRM_TIMEOUT);
-        let end = |(shard, StageTicket { token, .. }): (ShardId, StageTicket)| {
+        let end = |(shard, HoldGrant { token, .. }): (ShardId, HoldGrant)| {
             let step = if is_whole {
-                ParticipantStep::Keep { token }
+                ParticipantStep::KeepForBackup { token }
             } else {
-                ParticipantStep::Release { token, confirms: false }
+                ParticipantStep::Release { token, validates: false }
             };
             self.ask_participant(shard, step, deadline)
         };
@@ -85,8 +86,8 @@ impl ShardRequest for CutRequest {
             // So that no shard is held while another has no leader.
             let probes = shards.iter().map(|shard| router.ask_participant(*shard, ParticipantStep::Probe, deadline));
             try_join_all(probes).await.map_err(ServeAttemptError::Failed)?;
-            let terms = StageTerms { coordinator: position.term, release, hold_time };
-            if let Some(cut) = Box::pin(router.try_cut(&shards, terms)).await {
+            let options = HoldOptions { coordinator: position.term, release, hold_time };
+            if let Some(cut) = Box::pin(router.try_cut(&shards, options)).await {
                 return Ok(cut);
             }
         }

@@ -1,20 +1,21 @@
 //! Requests whose keys are on several shards (decision 37). The leader of shard 0 coordinates them all, one batch at a
 //! time, so they never conflict with each other, and clients of a hot key share commits.
+//! [`steadfast_state::commands::cross_shard`] has the glossary.
 //!
 //! ```text
 //!   coordinator                         each participant's leader                   shard 0
 //!   hold ------------------------------> proposes nothing, says where its log is
-//!   runs the batch on copies
+//!   runs the batch on workspaces
 //!   prepare ---------------------------> logs its part, which locks its slots
 //!   decide --------------------------------------------------------------------->  logs the commit and the replies
 //!   finish ----------------------------> applies the part, unlocks
 //!   replies
 //! ```
 //!
-//! A batch that writes nothing logs nothing: its leaders confirm that they still led, and still held.
+//! A batch that writes nothing logs nothing: each participant validates that it still led, and still held.
 //!
-//! [`request`] is a request's side, [`queue`] where it waits, [`commit`] the coordinator's, [`run`] the copies, [`participant`] a shard's side,
-//! and [`recovery`] what happens when a coordinator is gone.
+//! A [`request`] waits in the [`queue`]. The coordinator [runs](executor) a batch and [commits](commit) it, by asking each
+//! [`participant`]. [`recovery`] finishes the parts of a coordinator that is gone, and a [`cut`] serves backups.
 //!
 //! # Invariants
 //!
@@ -26,8 +27,8 @@
 
 pub(crate) mod commit;
 pub(super) mod cut;
+mod executor;
 pub(super) mod participant;
 pub(crate) mod queue;
 pub(crate) mod recovery;
 mod request;
-mod run;

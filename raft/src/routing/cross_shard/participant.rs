@@ -12,77 +12,73 @@ use tokio::time::Instant;
 use crate::mutant::Mutant;
 use crate::node::api::{ForwardingMode, RequestError};
 use crate::replica::Shard;
-use crate::replica::stages::{StageTerms, StageTicket};
+use crate::replica::workspaces::{HoldGrant, HoldOptions};
 use crate::replica::write::submit::HeldEntry;
 use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
+/// One step of a commit across shards, on its way from the coordinator to the leader of `shard`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::routing) struct ParticipantRequest {
     pub(in crate::routing) shard: ShardId,
     step: ParticipantStep,
 }
 
+/// What the coordinator asks of a shard's leader. A `token` is that of the [`HoldGrant`] that the leader gave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ParticipantStep {
-    /// Holds the shard, and keeps a stage of it.
-    Hold(StageTerms),
-    /// Has a stage answer.
-    Ask {
-        token: u64,
-        request: Bytes,
-    },
-    /// Ends a hold by logging this step, if the node has room for what it will store.
-    Prepare {
-        token: u64,
-        growth_bytes: u64,
-        grown_key_bytes: u64,
-        step: TwoPhaseStep,
-    },
+    /// Pauses the shard's writes, and opens a workspace.
+    Hold(HoldOptions),
+    /// Passes an encoded request to the hold's workspace.
+    Execute { token: u64, request: Bytes },
+    /// Ends a hold by logging the shard's part, if the node has room for what the part will store.
+    Prepare { token: u64, growth_bytes: u64, grown_key_bytes: u64, step: TwoPhaseStep },
     /// Ends a hold without an entry.
     Release {
         token: u64,
-        /// Whether to refuse unless the stage was the shard's true state all along, and what had expired in it stays so.
-        confirms: bool,
+        /// Whether the leader must confirm that the workspace was the shard's true state throughout the hold, and make sure
+        /// that keys which had expired in the workspace stay expired.
+        validates: bool,
     },
+    /// Logs a step that needs no hold: more of a prepared part, or its finish.
     Log(TwoPhaseStep),
-    /// Succeeds once the shard could take part.
+    /// Succeeds once the shard could take part in a commit.
     Probe,
-    /// Ends a hold as a release that confirms does, and keeps the state for a backup.
-    Keep {
-        token: u64,
-    },
+    /// Validates and ends a hold, and keeps the shard's state for a backup to fetch.
+    KeepForBackup { token: u64 },
 }
 
+/// A shard leader's answer to the coordinator's [`ParticipantStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::routing) enum ParticipantReply {
-    Held(StageTicket),
-    Answered(Bytes),
+    Held(HoldGrant),
+    /// The workspace's encoded reply.
+    Executed(Bytes),
     Accepted,
-    /// The hold or the stage is gone, or the step was not accepted. A part may be prepared all the same.
+    /// The hold or the workspace is gone, or the step was not accepted. A part may be prepared all the same.
     Refused,
 }
 
 layout!(struct ParticipantRequest { shard, step });
 layout!(enum ParticipantStep, "step of a participant" {
-    1 => Hold(terms),
-    2 => Ask { token, request },
+    1 => Hold(options),
+    2 => Execute { token, request },
     3 => Prepare { token, growth_bytes, grown_key_bytes, step },
-    4 => Release { token, confirms },
+    4 => Release { token, validates },
     5 => Log(step),
     6 => Probe,
-    7 => Keep { token },
+    7 => KeepForBackup { token },
 });
 layout!(enum ParticipantReply, "reply of a participant" {
-    1 => Held(ticket),
-    2 => Answered(reply),
+    1 => Held(grant),
+    2 => Executed(reply),
     3 => Accepted,
     4 => Refused,
 });
 
 impl RequestRouter {
-    /// Waits until a shard could take part in a commit, or fails as a read of it does.
+    /// Waits until a shard could take part in a commit, or fails as a read of that shard does.
     pub(crate) async fn probe_shard(&self, shard: ShardId, deadline: Instant) -> Result<(), RequestError> {
         self.ask_participant(shard, ParticipantStep::Probe, deadline).await.map(drop)
     }
@@ -108,9 +104,9 @@ impl ShardRequest for ParticipantRequest {
         ShardDestination::Shard(self.shard)
     }
 
-    /// The others are idempotent, or refused the second time.
+    /// A workspace would run a write twice. Every other step is idempotent, or is refused the second time.
     fn is_safe_to_resend(&self) -> bool {
-        !matches!(self.step, ParticipantStep::Ask { .. })
+        !matches!(self.step, ParticipantStep::Execute { .. })
     }
 
     fn can_be_abandoned(&self) -> bool {
@@ -125,31 +121,35 @@ impl ShardRequest for ParticipantRequest {
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<ParticipantReply> {
         const ELSEWHERE: ServeAttemptError = ServeAttemptError::Retry(None);
         let is_accepted = match &self.step {
-            ParticipantStep::Hold(terms) if router.replicas.is_confirmed_leader(shard) => {
-                return shard.open_stage(*terms, deadline).await.map(ParticipantReply::Held).ok_or(ELSEWHERE);
+            ParticipantStep::Hold(options) if router.replicas.is_confirmed_leader(shard) => {
+                return shard
+                    .hold_with_workspace(*options, deadline)
+                    .await
+                    .map(ParticipantReply::Held)
+                    .ok_or(ELSEWHERE);
             }
             ParticipantStep::Hold(_) => return Err(ELSEWHERE),
-            ParticipantStep::Ask { token, request } => {
-                let reply = shard.ask_stage(*token, request.clone()).await;
-                return Ok(reply.map_or(ParticipantReply::Refused, ParticipantReply::Answered));
+            ParticipantStep::Execute { token, request } => {
+                let reply = shard.execute_in_workspace(*token, request.clone()).await;
+                return Ok(reply.map_or(ParticipantReply::Refused, ParticipantReply::Executed));
             }
             ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step } => {
-                let Some(hold) = shard.close_stage(*token) else { return Ok(ParticipantReply::Refused) };
+                let Some(hold) = shard.close_workspace(*token) else { return Ok(ParticipantReply::Refused) };
                 let growth = MemoryGrowth { bytes: *growth_bytes, key_bytes: *grown_key_bytes };
                 router.replicas.check_growth_fits(shard, growth)?;
                 let room = router.reserve_log(step.encoded_len(), false)?;
                 let entry = HeldEntry { commands: vec![LogCommand::TwoPhase(step.clone())], tags: Vec::new() };
                 shard.propose_held(hold, entry, room, deadline).await == Ok(true)
             }
-            ParticipantStep::Release { token, confirms } => {
-                let (term, time) = shard.close_stage(*token).map(|hold| (hold.position.term, hold.time)).unzip();
-                !confirms
+            ParticipantStep::Release { token, validates } => {
+                let (term, time) = shard.close_workspace(*token).map(|hold| (hold.position.term, hold.time)).unzip();
+                !validates
                     || Mutant::UnconfirmedRelease.is_enabled()
                     || still_leads_in(shard, term, deadline).await
                         && shard.log_expiry_until(time.unwrap_or_default(), deadline).await.is_ok()
             }
-            ParticipantStep::Keep { token } => {
-                let term = shard.keep_state_and_close_stage(*token).map(|hold| hold.position.term);
+            ParticipantStep::KeepForBackup { token } => {
+                let term = shard.keep_state_and_close_workspace(*token).map(|hold| hold.position.term);
                 still_leads_in(shard, term, deadline).await
             }
             ParticipantStep::Log(step) => {

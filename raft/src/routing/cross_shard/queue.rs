@@ -1,4 +1,4 @@
-//! The requests that wait for the coordinator on this node, and what it counts.
+//! The requests that wait for the coordinator on this node, and the coordinator's metrics.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,9 +21,10 @@ use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::tags::TermTag;
 use crate::routing::request::ServeAttemptError;
 
-/// Longest wait for the clients of the last batch. A commit costs several entries, so it pays to wait longer for it.
+/// Longest wait for the clients of the last batch. A commit costs several entries, so a fuller batch is worth a longer wait.
 const BATCH_WAIT_MAX: Duration = limits::ROUND_WAIT_MAX.saturating_mul(4);
 
+/// The requests across shards that wait for a batch while this node is the coordinator.
 #[derive(Debug)]
 pub(crate) struct CoordinatorQueue {
     waiting: Mutex<VecDeque<QueuedRequest>>,
@@ -32,46 +33,52 @@ pub(crate) struct CoordinatorQueue {
     pub(super) pacer: ProposalPacer,
     /// Shards that did not grant a hold. Requests for them wait outside the batches.
     unavailable: Mutex<BTreeSet<ShardId>>,
-    /// Held by a batch or a cut. If both held shards at once, each would wait for the other.
+    /// Locked by the running batch or cut. If a batch and a cut held shards at once, each would wait for the other.
     pub(super) turn: tokio::sync::Mutex<()>,
-    /// Held while slow scripts are tried.
+    /// Locked while a request's slow scripts are tried, so that one trial runs at a time.
     pub(super) trial: tokio::sync::Mutex<()>,
     pub(crate) stats: CrossShardStats,
 }
 
+/// One attempt of a request across shards, which waits for the coordinator's next batch.
 #[derive(Debug)]
 pub(super) struct QueuedRequest {
     pub(super) request: Arc<WriteRequest>,
     pub(super) origin: RequestOrigin,
-    pub(super) needs: BatchNeeds,
-    /// The coordinator takes it just before it decides to commit.
-    pub(super) claim: ProposalWithdrawalFlag,
-    pub(super) verdict: oneshot::Sender<CommitVerdict>,
+    pub(super) plan: RetryPlan,
+    /// Claimed by the coordinator just before it decides to commit, or by the client's side when it gives up.
+    pub(super) withdrawal: ProposalWithdrawalFlag,
+    pub(super) outcome: oneshot::Sender<AttemptOutcome>,
 }
 
-/// Who wants a request. It commits only while they still do.
+/// Who is waiting for a request across shards. The request commits only while it is still wanted.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::routing) struct RequestOrigin {
+    /// The sender's tag, which becomes invalid once the sender has asked for the request's outcome.
     pub(in crate::routing) tag: TermTag,
-    /// It is the flush that the map has for this time. Its decision takes it off the map.
+    /// The request is the flush that the cluster map schedules for this time. Its commit takes the flush off the map.
     pub(in crate::routing) scheduled_flush: Option<LogTime>,
 }
 
-/// What a request has learnt from its earlier attempts.
+/// How the coordinator should run a request's next attempt, given why its earlier attempts were aborted.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BatchNeeds {
-    pub(super) is_alone: bool,
+pub(super) struct RetryPlan {
+    /// Whether the request gets a batch of its own, so that neither it nor others fail for each other.
+    pub(super) runs_alone: bool,
+    /// How long the request needs its shards to pause their writes.
     pub(super) hold_time: Duration,
 }
 
+/// What became of one attempt of a request in the coordinator's batch.
 #[derive(Clone, Debug)]
-pub(super) enum CommitVerdict {
+pub(super) enum AttemptOutcome {
     Done(WriteResult),
+    /// The coordinator does not try the request again.
     Failed(ServeAttemptError),
-    /// It had no effect, for a reason of its own.
+    /// The request could not run to its end, and had no effect.
     Interrupted(Interruption),
-    /// Its batch was aborted.
-    Aborted(BatchNeeds),
+    /// The request's whole batch was aborted, and had no effect.
+    Aborted(RetryPlan),
 }
 
 impl Default for CoordinatorQueue {
@@ -89,7 +96,7 @@ impl Default for CoordinatorQueue {
 }
 
 impl CoordinatorQueue {
-    /// Returns whether there was room.
+    /// Queues a request, and returns whether there was room for it.
     pub(super) fn push(&self, request: QueuedRequest) -> bool {
         let mut waiting = self.waiting.lock();
         let has_room = waiting.len() < limits::PROPOSALS_INFLIGHT_MAX;
@@ -101,7 +108,7 @@ impl CoordinatorQueue {
         has_room
     }
 
-    /// Puts back the end of a batch, which did not run.
+    /// Puts back the requests that were taken for a batch but did not run.
     pub(super) fn push_front(&self, requests: Vec<QueuedRequest>) {
         let mut waiting = self.waiting.lock();
         for request in requests.into_iter().rev() {
@@ -119,10 +126,10 @@ impl CoordinatorQueue {
     /// Takes the next requests, without those whose clients have given up.
     pub(super) fn take_batch(&self) -> Vec<QueuedRequest> {
         let mut waiting = self.waiting.lock();
-        let shared = waiting.iter().take(limits::COMMIT_REQUESTS_MAX).take_while(|it| !it.needs.is_alone);
+        let shared = waiting.iter().take(limits::COMMIT_REQUESTS_MAX).take_while(|it| !it.plan.runs_alone);
         let count = shared.count().max(1).min(waiting.len());
         self.pacer.record_dequeued(count);
-        waiting.drain(..count).filter(|it| !it.verdict.is_closed()).collect()
+        waiting.drain(..count).filter(|it| !it.outcome.is_closed()).collect()
     }
 
     pub(super) fn unavailable_shards(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
@@ -130,15 +137,15 @@ impl CoordinatorQueue {
     }
 }
 
-/// Clones share state.
+/// A node's metrics of requests across shards. Clones share state.
 #[derive(Clone, Debug)]
 pub(crate) struct CrossShardStats {
-    /// Of the requests that this node took from its clients.
+    /// The latency of the requests that this node took from its clients.
     pub(crate) request_seconds: Histogram,
     pub(crate) rerouted_scripts: Counter,
     pub(crate) reads: Counter,
     pub(crate) read_retries: Counter,
-    /// Of this node as the coordinator.
+    /// The sizes of the batches that this node coordinated. The fields below also count only those batches.
     pub(super) batch_requests: Histogram,
     pub(super) hold_seconds: Histogram,
     pub(super) commits: Counter,

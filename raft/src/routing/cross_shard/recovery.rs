@@ -26,7 +26,7 @@ pub(crate) async fn run_recovery(router: Arc<RequestRouter>) {
         let Some(meta) = router.replicas.get(ShardId::META) else { continue };
         let Some(position) = meta.read_applied_state().position else { continue };
         let shards = router.replicas.all();
-        shards.iter().for_each(|shard| shard.close_abandoned_stages(position.term));
+        shards.iter().for_each(|shard| shard.close_abandoned_workspaces(position.term));
         let led = shards.iter().filter(|shard| shard.is_leader());
         let prepared: Vec<_> = led.filter_map(|shard| Some((shard, shard.prepared_commit()?))).collect();
         // A coordinator that lives finishes sooner.

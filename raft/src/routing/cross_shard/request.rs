@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{ByteSink, DecodeError, Encode};
-use steadfast_state::commands::cross_shard::keyspace::Interruption;
+use steadfast_state::commands::cross_shard::keyspace::{Interruption, RunError};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::queue::{BatchNeeds, CommitVerdict, QueuedRequest, RequestOrigin};
-use super::run::BatchRun;
+use super::executor::BatchExecutor;
+use super::queue::{AttemptOutcome, QueuedRequest, RequestOrigin, RetryPlan};
 use crate::node::api::{
     ForwardingMode, FreshnessGuarantee, InflightLimitKind, RequestError, RequestRefusal, ShardResponse,
     UnknownOutcomeCause,
@@ -29,13 +29,21 @@ use crate::routing::RequestRouter;
 use crate::routing::request::{Attempt, AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest};
 use crate::routing::write::overloaded_error;
 
-/// The time for which shards are held if nothing asks for more. It is how long a stalled participant delays others.
+/// The time for which shards are held if nothing asks for more. A stalled participant delays others for so long.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(100);
-/// Bytes of a request that add a millisecond to that.
+/// Each so many bytes of a request add a millisecond to the time for which its shards are held.
 const BYTES_PER_HOLD_MS: usize = 4 << 10;
 
-/// A request on its way to the coordinator. It travels as a tagged write.
+/// A request across shards on its way to the coordinator, to which it travels as a tagged write.
 struct CrossShardWrite<'a>(&'a WriteRequest);
+
+/// What a trial run of a request's slow scripts has shown, before the request runs with its shards paused.
+struct ScriptTrial {
+    /// The limit for the real run, which names the scripts that did not end.
+    script_time: ScriptTimeLimit,
+    /// How long the trial took, or zero if no script will run again.
+    took: Duration,
+}
 
 impl ShardCodec for CrossShardWrite<'_> {
     type Response = ShardResponse<WriteResult>;
@@ -94,13 +102,13 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let hold_time = HOLD_TIME_MIN + Duration::from_millis((request.encoded_len() / BYTES_PER_HOLD_MS) as u64);
-        let mut needs = BatchNeeds { is_alone: false, hold_time };
+        let mut plan = RetryPlan { runs_alone: false, hold_time };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
             // The shards would refuse to prepare, but could not say why.
             meta.read_applied_state().state.check_restore_fence(request).map_err(RequestRefusal::Restore)?;
-            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin), needs, deadline).await? {
-                CommitVerdict::Done(result) => {
+            match self.submit_to_coordinator(Arc::clone(&attempt), origin, plan, deadline).await? {
+                AttemptOutcome::Done(result) => {
                     let now = meta.time().current_log_time().unwrap_or_default();
                     let mut header = self.leader_header(meta, origin.tag.term, Revision(0), now);
                     // Shard 0 has no slots, and so no epoch of its own.
@@ -109,19 +117,20 @@ impl RequestRouter {
                     header.map_epoch = epochs.max().unwrap_or(header.map_epoch);
                     return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result));
                 }
-                CommitVerdict::Failed(error) => return Err(error),
-                CommitVerdict::Aborted(more) => {
-                    needs.is_alone |= more.is_alone;
-                    needs.hold_time = needs.hold_time.max(more.hold_time);
+                AttemptOutcome::Failed(error) => return Err(error),
+                AttemptOutcome::Aborted(more) => {
+                    plan.runs_alone |= more.runs_alone;
+                    plan.hold_time = plan.hold_time.max(more.hold_time);
                 }
-                CommitVerdict::Interrupted(Interruption::StageLost) => needs.is_alone = true,
-                CommitVerdict::Interrupted(Interruption::Unavailable(shard)) => {
+                AttemptOutcome::Interrupted(Interruption::WorkspaceLost) => plan.runs_alone = true,
+                AttemptOutcome::Interrupted(Interruption::Unavailable(shard)) => {
                     self.wait_for_participant(shard, deadline).await?;
                 }
-                CommitVerdict::Interrupted(Interruption::NeedsFullRun) => {
-                    let (script_time, took) = self.try_slow_scripts(meta, (request, origin.tag), deadline).await?;
+                AttemptOutcome::Interrupted(Interruption::SlowScript) => {
+                    let ScriptTrial { script_time, took } =
+                        self.try_slow_scripts(meta, request, origin.tag, deadline).await?;
                     attempt = Arc::new(request.clone().with_script_time(script_time));
-                    needs = BatchNeeds { is_alone: true, hold_time: needs.hold_time + 2 * took };
+                    plan = RetryPlan { runs_alone: true, hold_time: plan.hold_time + 2 * took };
                 }
             }
         }
@@ -129,23 +138,25 @@ impl RequestRouter {
 
     async fn submit_to_coordinator(
         &self,
-        meta: &Shard,
-        (request, origin): (Arc<WriteRequest>, RequestOrigin),
-        needs: BatchNeeds,
+        request: Arc<WriteRequest>,
+        origin: RequestOrigin,
+        plan: RetryPlan,
         deadline: Instant,
-    ) -> AttemptResult<CommitVerdict> {
-        let (started, claim, (sender, verdict)) =
+    ) -> AttemptResult<AttemptOutcome> {
+        let (started, withdrawal, (sender, outcome)) =
             (Instant::now(), ProposalWithdrawalFlag::default(), oneshot::channel());
-        let queued = QueuedRequest { request, origin, needs, claim: claim.clone(), verdict: sender };
+        let queued = QueuedRequest { request, origin, plan, withdrawal: withdrawal.clone(), outcome: sender };
         if !self.coordinator.push(queued) {
             return Err(overloaded_error(InflightLimitKind::Proposals));
         }
-        match timeout_at(deadline, verdict).await {
-            Ok(Ok(verdict)) => Ok(verdict),
-            _ if !claim.try_claim() => {
+        match timeout_at(deadline, outcome).await {
+            Ok(Ok(outcome)) => Ok(outcome),
+            _ if !withdrawal.try_claim() => {
                 Err(UnknownOutcomeCause::Deadline { shard: ShardId::META, waited_ms: elapsed_ms(started) }.into())
             }
-            Err(_elapsed) if self.replicas.is_confirmed_leader(meta) => {
+            Err(_elapsed)
+                if self.replicas.get(ShardId::META).is_some_and(|meta| self.replicas.is_confirmed_leader(&meta)) =>
+            {
                 Err(overloaded_error(InflightLimitKind::Commits))
             }
             Ok(Err(_)) | Err(_) => Err(ServeAttemptError::Retry(None)),
@@ -159,30 +170,32 @@ impl RequestRouter {
         Ok(())
     }
 
-    /// Runs a batch on copies while writes go on, to learn which of its scripts never end. Returns the time to run it
-    /// with, and how long the others took.
+    /// Runs a request on workspaces while the shards' writes go on, to learn which of its scripts never end.
     async fn try_slow_scripts(
         &self,
         meta: &Shard,
-        (batch, tag): (&WriteRequest, TermTag),
+        request: &WriteRequest,
+        tag: TermTag,
         deadline: Instant,
-    ) -> AttemptResult<(ScriptTimeLimit, Duration)> {
+    ) -> AttemptResult<ScriptTrial> {
         let overloaded = || overloaded_error(InflightLimitKind::Commits);
         let _turn = timeout_at(deadline, self.coordinator.trial.lock()).await.map_err(|_elapsed| overloaded())?;
-        let trial = Arc::new(trial_of(batch));
+        let trial = Arc::new(trial_of(request));
         while Instant::now() < deadline {
-            let (started, mut run) = (Instant::now(), BatchRun::new(self, tag.term, Duration::ZERO, deadline));
+            let (started, mut run) = (Instant::now(), BatchExecutor::new(self, tag.term, Duration::ZERO, deadline));
             let ran = run.execute(meta, vec![Arc::clone(&trial)]).await.and_then(|mut ran| ran.results.pop());
-            run.release(false).await;
+            run.release().await;
             match ran.map(|ran| ran.result) {
-                Some(Ok(result)) => {
-                    let time = time_after_trial(result.iter().flat_map(WriteResult::call_replies));
-                    let has_failed =
-                        matches!(&time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == batch.commands.len());
-                    return Ok((time, if has_failed { Duration::ZERO } else { started.elapsed() }));
+                Some(Err(RunError::Interrupted(Interruption::Unavailable(shard)))) => {
+                    self.wait_for_participant(shard, deadline).await?;
                 }
-                Some(Err(Interruption::Unavailable(shard))) => self.wait_for_participant(shard, deadline).await?,
-                Some(Err(Interruption::StageLost | Interruption::NeedsFullRun)) => {}
+                Some(Err(RunError::Interrupted(Interruption::WorkspaceLost | Interruption::SlowScript))) => {}
+                Some(result @ (Ok(_) | Err(RunError::OverLimit(_)))) => {
+                    let script_time = time_after_trial(result.iter().flat_map(WriteResult::call_replies));
+                    let have_all_failed = matches!(&script_time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == request.commands.len());
+                    let took = if have_all_failed { Duration::ZERO } else { started.elapsed() };
+                    return Ok(ScriptTrial { script_time, took });
+                }
                 None => break,
             }
         }

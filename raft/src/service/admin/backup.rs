@@ -40,7 +40,7 @@ impl Admin<'_> {
             let header = BackupHeader {
                 cluster: self.node.cluster_id().unwrap_or_default(),
                 release,
-                taken_at: cut.iter().map(|(_, ticket)| ticket.time).max().unwrap_or_default(),
+                taken_at: cut.iter().map(|(_, grant)| grant.time).max().unwrap_or_default(),
                 shards: u32::try_from(cut.len()).expect("their number is bounded"),
             };
             match try_join_all(cut.into_iter().map(|held| self.node.keys().open_shard_view(held))).await {

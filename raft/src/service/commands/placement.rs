@@ -18,16 +18,16 @@ use crate::node::context::RoutingTable;
 /// Most scripts of which a node remembers that they have crossed shards.
 const CROSSING_SCRIPTS_MAX: usize = 10_000;
 
-/// Which shards a call needs, as far as that is known before it runs.
+/// Which shards a call needs, as far as they are known before the call runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallPlacement {
-    /// `None`: the slot map is not known yet.
+    /// The call needs this shard alone. `None`: the slot map is not known yet.
     Shard(Option<ShardId>),
-    /// Its keys span shards, or it is a script that has needed other shards than that of its keys.
+    /// The call's keys span shards, or the call is a script that has needed other shards than that of its keys.
     SeveralShards,
 }
 
-/// The scripts that have ever needed other shards, by a hash of their source. No guarantee depends on it.
+/// The scripts that have ever needed other shards, by a hash of their source. The set is only a hint for routing.
 #[derive(Debug, Default)]
 pub(crate) struct CrossingScripts(Mutex<BTreeSet<u64>>);
 
@@ -73,7 +73,7 @@ impl Commands<'_> {
         self.allows_cross_slot() && !self.has_one_shard()
     }
 
-    /// Returns what places calls, as of now.
+    /// Returns a function that says which shards a call needs, by the current slot map.
     pub fn call_placement_fn(self) -> impl Fn(&RedisCall, Slot) -> CallPlacement {
         let (table, may_cross) = (self.inner.ctx.routing_table(), self.can_cross_shards());
         let owner_of = owners(Arc::clone(&table));

@@ -34,19 +34,20 @@ use crate::routing::read::ReadRequest;
 use crate::service::commands::placement::owners;
 use crate::sys::runtime;
 
-/// How often a read is tried with the leaders' values, after once with those at hand.
+/// How often a read is tried with the leaders' values, after one attempt with the local replicas' values.
 pub(super) const READ_ATTEMPTS_MAX: usize = 2;
-/// How long a read waits for the values at hand: a replica that lags may have locks that are long gone.
+/// How long a read waits for a local replica's values: a replica that lags may have locks that are long gone.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long eviction may take to learn of reads.
 const USE_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Each so many bytes of a request give it its timeout once more.
+/// Each so many bytes of a request extend its deadline by its original timeout.
 const BYTES_PER_TIMEOUT: usize = 4 << 20;
-/// Read-only calls, split by shard.
+
+/// Read-only calls with keys of several shards, split into the calls that each shard answers.
 struct SplitReads {
-    /// Each shard's calls. The first is for the version of all their keys.
+    /// Each shard's calls. A shard's first call asks for the version of all the keys that its other calls read.
     shards: Vec<(ShardId, Vec<RedisCall>)>,
-    /// For each call, the shards of its parts as indexes into `shards`.
+    /// For each original call, the shards of its parts as indexes into `shards`, and how the parts' replies are merged.
     merges: Vec<(Vec<usize>, ReplyMerge)>,
 }
 
@@ -67,12 +68,12 @@ impl Keys<'_> {
         Ok(response)
     }
 
-    /// Counts the reads among a batch's calls as its shards would have. They ran on copies, so eviction learns of the
-    /// hits by a read of their versions, which nobody waits for.
-    fn count_reads_of_commit(self, batch: &WriteRequest, result: &WriteResult) {
+    /// Counts the reads among a request's calls as their shards would have. They ran on workspaces, so eviction
+    /// learns of the hits by a read of their versions, which nobody waits for.
+    fn count_reads_of_commit(self, request: &WriteRequest, result: &WriteResult) {
         let owner_of = owners(self.inner.ctx.routing_table());
         let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
-        for (call, reply) in batch.calls().zip(result.call_replies()).filter(|(call, _)| !call.is_write()) {
+        for (call, reply) in request.calls().zip(result.call_replies()).filter(|(call, _)| !call.is_write()) {
             let Some(shard) = call.only_shard(&owner_of) else { continue };
             let (calls, outcomes) = by_shard.entry(shard).or_default();
             calls.push(call.clone());
@@ -98,7 +99,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Runs the first read-only calls at one instant, at least one. `None`: the coordinator must run the first.
+    /// Runs some of the read-only `calls` at one instant: the first, and as many more as it can. `None`: the coordinator
+    /// must run the first call.
     pub(super) async fn read_across_shards(
         self,
         calls: &[RedisCall],
@@ -125,7 +127,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Reads the values at hand, and then so often those of the leaders. `None`: the first call has always met a write.
+    /// Reads the local replicas' values, and then the leaders' values up to `attempts` times, until no write came between.
+    /// `None`: the first call has met a write every time.
     async fn read_split(
         self,
         mut split: SplitReads,
@@ -190,8 +193,8 @@ impl Keys<'_> {
         self.inner.router.route_and_serve_with_retries(&read, ForwardingMode::Proxy, deadline).await
     }
 
-    /// Adds the replies that did not fit into a response, until they are too large together. The leader's state is no
-    /// older than the one that the version is from.
+    /// Adds the replies that did not fit into a response, until the replies are too large together. The leader's
+    /// state, which gives them, is no older than the state that gave the response's version.
     async fn read_rest(
         self,
         response: &mut ShardResponse<Vec<RedisReply>>,
@@ -238,8 +241,8 @@ impl SplitReads {
         index
     }
 
-    /// Counts the calls up to the first with a part that fails the test, which gets its shard's index and its position
-    /// among that shard's calls.
+    /// Counts the leading calls all of whose parts pass `test`. The test gets the index of a part's shard, and the part's
+    /// position among that shard's calls.
     fn leading_calls(&self, test: impl Fn(usize, usize) -> bool) -> usize {
         let mut positions = vec![0; self.shards.len()];
         let mut passes = |shard: &usize| {
@@ -249,7 +252,7 @@ impl SplitReads {
         self.merges.iter().take_while(|(shards, _)| shards.iter().all(&mut passes)).count()
     }
 
-    /// Keeps the first calls and their shards. A version still covers the keys of the others.
+    /// Keeps the first `count` calls and their shards. A shard's version still covers the keys of the dropped calls.
     fn truncate(&mut self, count: usize) {
         self.merges.truncate(count);
         let mut parts = vec![0; self.shards.len()];
@@ -259,7 +262,7 @@ impl SplitReads {
         self.shards.retain(|(_, calls)| 1 < calls.len());
     }
 
-    /// Returns the replies of the calls, from those of the shards. Its header names shard 0, as that of a write does.
+    /// Returns the replies of the calls, merged from the shards' replies. The header names shard 0, as a write's does.
     fn merge(self, found: Vec<ShardResponse<Vec<RedisReply>>>) -> ShardResponse<Vec<RedisReply>> {
         let weakest = found.iter().map(|response| response.guarantee).max_by_key(|guarantee| match guarantee {
             FreshnessGuarantee::Linearizable => (0, Duration::ZERO),

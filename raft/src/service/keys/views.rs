@@ -44,7 +44,7 @@ use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
 use crate::replica::lookup::ShardReadError;
 use crate::replica::read::paged::{PagedQuery, PagedRead};
-use crate::replica::stages::StageTicket;
+use crate::replica::workspaces::HoldGrant;
 use crate::routing::read::{add_transit_to_staleness, read_shard};
 use crate::service::Node;
 use crate::sys::runtime;
@@ -307,11 +307,11 @@ impl Keys<'_> {
 
     pub(crate) async fn open_shard_view(
         self,
-        (shard, ticket): (ShardId, StageTicket),
+        (shard, grant): (ShardId, HoldGrant),
     ) -> Result<WholeShardView, CollectionViewError> {
         let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
-        let holder = (ticket.position.term.leader.node(), group);
-        let request = CollectionViewRequest::OpenShard { token: ticket.token };
+        let holder = (grant.position.term.leader.node(), group);
+        let request = CollectionViewRequest::OpenShard { token: grant.token };
         let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
         let (number, summary) = opened.map_err(|refused| CollectionViewError::Unavailable(refused.text))?;
         Ok(WholeShardView { view: OpenView { node: self.node.clone(), holder, number }, summary, page_number: 0 })

@@ -16,18 +16,18 @@ use steadfast_codec::types::{LeaderTerm, LogTime, ReleaseVersion, Revision, Shar
 /// Names a two-phase commit. Later ones have greater ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitId {
-    /// The term of shard 0, whose leader coordinates it. It can be decided in no other.
+    /// The term of shard 0, whose leader coordinates the commit. The commit can be decided in no other term.
     pub term: LeaderTerm,
     pub sequence: u64,
 }
 
-/// Each is idempotent.
+/// One step of a two-phase commit, as a shard logs it. Each step is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TwoPhaseStep {
     /// Locks a part's slots and reserves its revisions. Refused unless the shard is as the part found it.
     Prepare {
         part: Box<PartHeader>,
-        /// The first bytes of its writes: for most parts, all.
+        /// The first bytes of the part's writes: for most parts, all.
         writes: Bytes,
     },
     /// Adds the next bytes of the prepared part's writes.
@@ -35,7 +35,7 @@ pub enum TwoPhaseStep {
     /// The commit point, in shard 0. It aborts every earlier commit that is undecided.
     Decide {
         id: CommitId,
-        /// The shards that must apply their parts. None: it is aborted.
+        /// The shards that must apply their parts. If there are none, the commit is aborted.
         participants: Vec<ShardId>,
     },
     /// Applies or drops the prepared part, and unlocks its slots.
@@ -46,21 +46,22 @@ pub enum TwoPhaseStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartHeader {
     pub id: CommitId,
-    /// The release by whose rules it ran.
+    /// The release by whose rules the part ran.
     pub release: ReleaseVersion,
-    /// The shard's time when it ran. Its writes are applied as of that time.
+    /// The shard's time when the part ran. The writes are applied as of that time.
     pub time: LogTime,
-    /// The shard's revision before its writes.
+    /// The shard's revision before the part's writes.
     pub revision_before: Revision,
     pub revision_after: Revision,
-    /// The slots that it read or wrote.
+    /// The slots that the part read or wrote.
     pub slots: SlotSet,
-    /// The length of its encoded writes.
+    /// The length of the part's encoded writes.
     pub write_bytes: u32,
-    /// The estimated work of applying them.
+    /// The estimated work of applying the writes.
     pub steps: u64,
 }
 
+/// Some slots, or all of them: what a prepared part locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotSet {
     has_all: bool,

@@ -30,7 +30,7 @@ use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, S
 use self::meta::ClusterMap;
 use self::two_phase::TwoPhaseState;
 use self::uploads::StagedUploads;
-use crate::commands::cross_shard::stage::ShardStage;
+use crate::commands::cross_shard::workspace::Workspace;
 use crate::commands::paged::PagedReply;
 use crate::commands::{self, ReadResultsOrExpiry};
 use crate::context::CommandLimitsAndSeed;
@@ -193,8 +193,8 @@ impl ShardStateMachine {
     }
 
     /// Returns a copy of the data as of `time`, on which requests across shards run.
-    pub fn stage(&self, time: LogTime, release: ReleaseVersion) -> ShardStage {
-        ShardStage::new(self.keyspace.clone(), time, release)
+    pub fn workspace(&self, time: LogTime, release: ReleaseVersion) -> Workspace {
+        Workspace::new(self.keyspace.clone(), time, release)
     }
 
     /// Returns the stored keys of `db` with `prefix`, from `from` upwards, except those that another shard owns. A

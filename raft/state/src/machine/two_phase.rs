@@ -15,7 +15,7 @@ use steadfast_codec::types::{LeaderTerm, ShardId};
 use steadfast_codec::{ByteSource, layout};
 
 use super::ShardStateMachine;
-use crate::commands::cross_shard::stage::StagedWrite;
+use crate::commands::cross_shard::workspace::PartWrite;
 use crate::entry::meta::MetaCommand;
 use crate::entry::request::{UploadStep, WriteRequest};
 use crate::entry::two_phase::{CommitId, PartHeader, TwoPhaseStep};
@@ -160,7 +160,7 @@ impl ShardStateMachine {
             let mut writes = if let [only] = &pieces[..] { only.clone() } else { pieces.concat().into() };
             let revision = self.keyspace.replay_prepared_part(|keyspace| {
                 while !writes.is_empty() {
-                    let write: StagedWrite = writes.read().expect("a committed part is whole");
+                    let write: PartWrite = writes.read().expect("a committed part is whole");
                     write.apply(keyspace, changes).expect("no limit applies to a replay");
                 }
             });

@@ -11,9 +11,9 @@ use steadfast_codec::types::{
     ClusterId, Database, Key, LeaderTerm, LogTime, ReleaseVersion, ShardId, Slot, SlotMapEpoch, Value,
 };
 use steadfast_state::commands::cross_shard::keyspace::{
-    CrossShardKeyspace, Interruption, OpenedStage, ShardAccess, ShardPart,
+    CrossShardKeyspace, Interruption, ParticipantClient, RunError, ShardPart, WorkspaceHandle,
 };
-use steadfast_state::commands::cross_shard::stage::ShardStage;
+use steadfast_state::commands::cross_shard::workspace::Workspace;
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::commands::validate_call;
@@ -60,24 +60,24 @@ pub(super) struct Cluster {
 }
 
 /// Shard 1 is here, and the others are reached through their encodings.
-struct TestAccess {
+struct TestClient {
     shards: BTreeMap<ShardId, ShardStateMachine>,
-    remote: BTreeMap<ShardId, ShardStage>,
+    remote: BTreeMap<ShardId, Workspace>,
     release: ReleaseVersion,
     times: BTreeMap<ShardId, LogTime>,
 }
 
-impl ShardAccess for TestAccess {
+impl ParticipantClient for TestClient {
     fn owner_of(&self, slot: Slot) -> ShardId {
         SHARDS[SLOTS.iter().position(|(_, last)| slot.number() <= *last).expect("they cover all")]
     }
 
-    fn open(&mut self, shard: ShardId) -> Result<OpenedStage, Interruption> {
+    fn open(&mut self, shard: ShardId) -> Result<WorkspaceHandle, Interruption> {
         let state = self.shards.get(&shard).ok_or(Interruption::Unavailable(shard))?;
         let time = self.times[&shard];
-        let mut local = Some(state.stage(time, self.release));
-        self.remote.extend(local.take_if(|_| shard != SHARDS[0]).map(|stage| (shard, stage)));
-        Ok(OpenedStage { revision: state.revision(), time, time_at_start: time..=time, local })
+        let mut local = Some(state.workspace(time, self.release));
+        self.remote.extend(local.take_if(|_| shard != SHARDS[0]).map(|workspace| (shard, workspace)));
+        Ok(WorkspaceHandle { revision: state.revision(), time, time_at_start: time..=time, local })
     }
 
     fn send(&mut self, shard: ShardId, request: Bytes) -> Result<Bytes, Interruption> {
@@ -142,14 +142,15 @@ impl Cluster {
     pub(super) fn run(&mut self, requests: &[WriteRequest]) -> (Vec<Result<WriteResult, Interruption>>, ShardParts) {
         let times = SHARDS.map(|shard| (shard, self.time_of(shard))).into();
         let access =
-            Box::new(TestAccess { shards: self.shards.clone(), remote: BTreeMap::new(), release: self.release, times });
+            Box::new(TestClient { shards: self.shards.clone(), remote: BTreeMap::new(), release: self.release, times });
         let cursors = ShardScanCursors::new(Default::default(), ClusterId::default(), &SHARDS);
         let mut shards = CrossShardKeyspace::new(access, cursors.into(), self.release, self.now);
         let mut results = Vec::new();
         for request in requests {
-            let result;
-            (shards, result) = shards.run_request(request, &mut run_script);
-            results.push(result.map(|it| it.expect("there are no namespaces")));
+            results.push(shards.run_request(request, &mut run_script).map_err(|error| match error {
+                RunError::Interrupted(why) => why,
+                RunError::OverLimit(_) => panic!("there are no namespaces"),
+            }));
         }
         self.sequence += 1;
         (results, shards.into_parts(self.id()))

@@ -14,7 +14,7 @@ use steadfast_codec::types::ShardId;
 
 use super::keyspace::{CrossShardKeyspace, Interruption, too_large_to_copy};
 use super::split::ReplyMerge;
-use super::stage::{ExpiringValue, StagedOutcome, StagedWrite};
+use super::workspace::{ExpiringValue, PartWrite, PartWriteResult};
 use crate::commands::key::sort;
 use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
@@ -29,7 +29,7 @@ use crate::keyspace::AppliedKeyChanges;
 use crate::keyspace::event::{KeyEffect, KeyEvent};
 
 impl CrossShardKeyspace {
-    /// Runs a call that is no script. One that fails has changed nothing.
+    /// Runs a call that is no script. A call that fails has changed nothing.
     pub(crate) fn run_call(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> RedisReply {
         if let Some(shard) = call.only_shard(|key| self.owner_of(key)) {
             return self.run_on(shard, call, context).unwrap_or_else(RedisReply::from);
@@ -44,7 +44,7 @@ impl CrossShardKeyspace {
     }
 
     /// Runs calls that have one shard each, with one message per shard. `None` stands for a call that did not run,
-    /// because the replies before it were too large.
+    /// because the earlier replies were too large.
     pub(super) fn run_side_by_side(
         &mut self,
         calls: &[(ShardId, &RedisCall)],
@@ -54,7 +54,7 @@ impl CrossShardKeyspace {
         for (position, (shard, call)) in calls.iter().enumerate() {
             let (positions, writes) = by_shard.entry(*shard).or_default();
             positions.push(position);
-            writes.push(self.staged_call(call, context));
+            writes.push(self.call_as_write(call, context));
             context = context.for_next_call(context.reply_bytes_max);
         }
         let mut replies = vec![None; calls.len()];
@@ -68,19 +68,19 @@ impl CrossShardKeyspace {
         Ok(replies)
     }
 
-    /// Runs a call on this shard, and returns its failure as an error.
+    /// Runs a call on `shard`, and returns the call's failure as an error.
     pub(crate) fn run_on(
         &mut self,
         shard: ShardId,
         call: &RedisCall,
         context: CommandLimitsAndSeed,
     ) -> Result<RedisReply, Failure> {
-        let outcome = self.run_writes(shard, vec![self.staged_call(call, context)], usize::MAX)?.pop();
-        let reply = outcome.and_then(reply_of).ok_or_else(|| self.interrupt(Interruption::StageLost))?;
+        let outcome = self.run_writes(shard, vec![self.call_as_write(call, context)], usize::MAX)?.pop();
+        let reply = outcome.and_then(reply_of).ok_or_else(|| self.interrupt(Interruption::WorkspaceLost))?;
         if let RedisReply::Failed(why) = reply { Err(why) } else { Ok(reply) }
     }
 
-    fn staged_call(&self, call: &RedisCall, context: CommandLimitsAndSeed) -> StagedWrite {
+    fn call_as_write(&self, call: &RedisCall, context: CommandLimitsAndSeed) -> PartWrite {
         let narrow = |limit: usize| u32::try_from(limit).unwrap_or(u32::MAX);
         let options = BatchExecutionContext {
             release: self.release(),
@@ -90,7 +90,7 @@ impl CrossShardKeyspace {
             seed: context.seed,
             ..BatchExecutionContext::default()
         };
-        StagedWrite::Request(WriteRequest::batch(Vec::new(), [call.clone()], options))
+        PartWrite::Request(WriteRequest::batch(Vec::new(), [call.clone()], options))
     }
 
     fn run_across(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
@@ -136,7 +136,8 @@ impl CrossShardKeyspace {
     fn run_step(
         &mut self,
         call: &RedisCall,
-        (operation, args): (&CommandSpec, &[&Bytes]),
+        operation: &CommandSpec,
+        args: &[&Bytes],
         context: CommandLimitsAndSeed,
     ) -> Result<RedisReply, Failure> {
         let step = RedisCall::of(operation, call.db, args.iter().copied().cloned().collect());
@@ -150,9 +151,9 @@ impl CrossShardKeyspace {
         push: &CommandSpec,
         context: CommandLimitsAndSeed,
     ) -> Result<RedisReply, Failure> {
-        let popped = self.run_step(call, (pop, &[&call.args[0]]), context)?;
+        let popped = self.run_step(call, pop, &[&call.args[0]], context)?;
         if let RedisReply::Bytes(item) = &popped {
-            self.run_step(call, (push, &[&call.args[1], item]), context)?;
+            self.run_step(call, push, &[&call.args[1], item], context)?;
         }
         Ok(popped)
     }
@@ -160,14 +161,14 @@ impl CrossShardKeyspace {
     fn move_member(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
         const NO: RedisReply = RedisReply::Integer(0);
         let [from, to, member] = &call.args[..] else { unreachable!("the call was validated") };
-        if self.run_step(call, (&SCARD, &[from]), context)? == NO {
+        if self.run_step(call, &SCARD, &[from], context)? == NO {
             return Ok(NO);
         }
-        // Its type is checked even if nothing moves.
-        self.run_step(call, (&SCARD, &[to]), context)?;
-        let removed = self.run_step(call, (&SREM, &[from, member]), context)?;
+        // The destination's type is checked even if nothing moves.
+        self.run_step(call, &SCARD, &[to], context)?;
+        let removed = self.run_step(call, &SREM, &[from, member], context)?;
         if removed != NO {
-            self.run_step(call, (&SADD, &[to, member]), context)?;
+            self.run_step(call, &SADD, &[to, member], context)?;
         }
         Ok(removed)
     }
@@ -188,8 +189,9 @@ impl CrossShardKeyspace {
             let value = value.map(|it| it.shifted_by(self.clock_offset_ms(source, shard)));
             let left_bytes = self.budget.copied_bytes.checked_sub(value.as_ref().map_or(0, |it| it.accounted_bytes()));
             self.budget.copied_bytes = left_bytes.ok_or_else(too_large_to_copy)?;
-            let store = StagedWrite::Store { key, value, operation: call.operation };
-            if let Some(StagedOutcome::OverLimit(violation)) = self.run_writes(shard, vec![store], usize::MAX)?.pop() {
+            let store = PartWrite::Store { key, value, operation: call.operation };
+            if let Some(PartWriteResult::OverLimit(violation)) = self.run_writes(shard, vec![store], usize::MAX)?.pop()
+            {
                 return Err(Failure::from(&violation));
             }
         }
@@ -197,11 +199,11 @@ impl CrossShardKeyspace {
     }
 }
 
-fn reply_of(outcome: StagedOutcome) -> Option<RedisReply> {
+fn reply_of(outcome: PartWriteResult) -> Option<RedisReply> {
     match outcome {
-        StagedOutcome::Ran { result, .. } => result.into_call_replies()?.pop(),
-        // A stage of release 0.3 has one kind for all limits.
-        StagedOutcome::Failed(why) => Some(why.with_kind_of_limit().into()),
-        StagedOutcome::OverLimit(violation) => Some(Failure::from(&violation).into()),
+        PartWriteResult::Ran { result, .. } => result.into_call_replies()?.pop(),
+        // A workspace of release 0.3 has one kind for all limits.
+        PartWriteResult::Failed(why) => Some(why.with_kind_of_limit().into()),
+        PartWriteResult::OverLimit(violation) => Some(Failure::from(&violation).into()),
     }
 }

@@ -1,9 +1,9 @@
-//! The shards that a coordinator's requests use, and what they have read and written on each.
+//! The participants of a batch, and what the batch has read and written on each.
 //!
 //! # Invariants
 //!
-//! 1. A shard's recorded writes, applied in order to the data that its stage began with, give what the stage has.
-//! 2. Every slot that was read or written is recorded, also if that was undone: a reply may depend on it.
+//! 1. A shard's recorded writes, applied in order to the data that its workspace began with, give what the workspace has.
+//! 2. Every slot that was read or written is recorded, even if the write was undone: a reply may depend on the slot.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,16 +15,16 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, ShardId, Slot};
 use steadfast_codec::{Decode, Encode, limits};
 
-use super::stage::{
-    ExpiringValue, KeyOwnership, KeyPage, KeyRange, ShardStage, ShardTotals, StageReply, StageRequest, StagedOutcome,
-    StagedWrite, WriteEffect,
+use super::workspace::{
+    ExpiringValue, KeyOwnership, KeyPage, KeyRange, PartWrite, PartWriteResult, ShardTotals, Workspace, WorkspaceReply,
+    WorkspaceRequest, WriteEffect,
 };
 use crate::commands::key::cursors::ShardScanCursors;
-use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
+use crate::entry::modifiers::Idempotency;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::WriteResult;
 use crate::entry::request::WriteRequest;
-use crate::entry::session::{EphemeralKey, SessionId};
+use crate::entry::session::{EphemeralKey, SessionError, SessionId};
 use crate::entry::two_phase::{CommitId, PartHeader, SlotSet};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Keyspace;
@@ -38,42 +38,70 @@ const INTERRUPTED: Failure = Failure::from_static(FailureKind::Limit, "a shard c
 /// its exact deadline.
 const CLOCK_TOLERANCE_MS: u64 = 50;
 
-/// How a coordinator reaches shards. Its methods may block.
-pub trait ShardAccess: Send {
+/// The coordinator's way to the shards that take part in a batch. Its methods may block.
+pub trait ParticipantClient: Send {
     fn owner_of(&self, slot: Slot) -> ShardId;
 
-    /// Makes a copy of a shard. Called at most once for each that succeeds.
-    fn open(&mut self, shard: ShardId) -> Result<OpenedStage, Interruption>;
+    /// Holds a shard and opens a workspace of it. After a success, it is not called again for that shard.
+    fn open(&mut self, shard: ShardId) -> Result<WorkspaceHandle, Interruption>;
 
-    /// Has [`ShardStage::handle_encoded`] called on a stage that is not here.
+    /// Has [`Workspace::handle_encoded`] called on a workspace that is on another node.
     fn send(&mut self, shard: ShardId, request: Bytes) -> Result<Bytes, Interruption>;
 }
 
+/// The coordinator's handle on the private copy of one shard, which is on this node or at the shard's leader.
 #[derive(Debug)]
-pub struct OpenedStage {
+pub struct WorkspaceHandle {
+    /// The shard's revision when it was copied.
     pub revision: Revision,
+    /// The shard's time, as of which all writes run on the copy.
     pub time: LogTime,
-    /// The shard's time when the batch began, as closely as the coordinator knows it.
+    /// The shard's time when the batch began, within the bounds that the coordinator knows.
     pub time_at_start: RangeInclusive<LogTime>,
-    /// `None`: it is on another node.
-    pub local: Option<ShardStage>,
+    /// `None`: the workspace is on another node.
+    pub local: Option<Workspace>,
 }
 
-/// Why a request has no result.
+/// Why a request across shards could not run to its end, and must be tried again. Later variants are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interruption {
-    /// It has scripts that need more than a brief run, and was undone.
-    NeedsFullRun,
-    /// It needs this shard, and was undone.
+    /// The request has a script that needs more than a brief run.
+    SlowScript,
+    /// The request needs this shard, which granted no hold.
     Unavailable(ShardId),
-    /// A stage was lost. Nothing that ran may be committed.
-    StageLost,
+    /// A workspace on another node no longer answers, so no request of the batch may be committed.
+    WorkspaceLost,
 }
 
-/// What one shard must prepare.
+/// Why a request across shards has no result. Its writes have been undone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RunError {
+    /// The request would exceed a limit of a namespace.
+    OverLimit(NamespaceViolation),
+    Interrupted(Interruption),
+}
+
+/// Why one step of a request across shards has failed, which ends the request.
+pub(super) enum StepError {
+    /// The table of sessions has refused the step, and the request is answered with that refusal.
+    Session(SessionError),
+    OverLimit(NamespaceViolation),
+    /// A workspace was not reached. [`CrossShardKeyspace::interruption`] says why.
+    Interrupted,
+}
+
+/// Outside a call, a step fails with a [`Failure`] only when it is interrupted.
+impl From<Failure> for StepError {
+    fn from(_interrupted: Failure) -> Self {
+        Self::Interrupted
+    }
+}
+
+/// One shard's share of a two-phase commit, which the shard logs when it prepares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardPart {
     pub header: PartHeader,
+    /// The encoded [`PartWrite`]s, in order.
     pub writes: Bytes,
     /// By how much the shard's accounted bytes grow.
     pub growth_bytes: i64,
@@ -81,54 +109,77 @@ pub struct ShardPart {
     pub grown_key_bytes: u64,
 }
 
+/// The keys of all shards as one batch sees them: it runs requests on the shards' workspaces, and records their writes.
 pub struct CrossShardKeyspace {
-    access: Box<dyn ShardAccess>,
+    client: Box<dyn ParticipantClient>,
     cursors: Arc<ShardScanCursors>,
     release: ReleaseVersion,
-    /// The latest time of the coordinator and of the stages.
+    /// The latest time of the coordinator and of the workspaces.
     now: LogTime,
     participants: BTreeMap<ShardId, Participant>,
+    /// The number of the newest savepoint. Each write is recorded with the one that it follows.
     savepoint: u32,
     written_bytes: usize,
     round_trips: usize,
-    /// What is left to the running request.
+    /// What the running request may still spend.
     pub(super) budget: RequestBudget,
+    /// The worst reason for which the running request was interrupted.
     pub(super) interruption: Option<Interruption>,
     /// The session that owns what the running request stores, and the keys that the request may have stored.
     pub(super) writing_for: Option<(SessionId, BTreeSet<Key>)>,
 }
 
+/// Limits on the traffic that one request causes between shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RequestBudget {
-    /// Messages to stages on other nodes.
+    /// The number of messages to workspaces on other nodes.
     pub(super) round_trips: usize,
-    /// Bytes of values that one call may fetch from those, and that all calls may copy to other shards.
+    /// The bytes of values that one call may fetch from other nodes, and that all calls may copy to other shards.
     pub(super) copied_bytes: u64,
 }
 
+/// A shard that the batch uses: its workspace, the slots that were read or written, and the writes that stand.
 struct Participant {
-    stage: OpenedStage,
+    workspace: WorkspaceHandle,
     slots: SlotSet,
     writes: Vec<RecordedWrite>,
 }
 
+/// A write that has changed a workspace, and goes into the shard's part unless its savepoint is rolled back.
 struct RecordedWrite {
     savepoint: u32,
     encoded: Bytes,
     effect: WriteEffect,
 }
 
+/// The client of an empty keyspace, which stands in while scripts own the real one.
+struct NoParticipants;
+
+impl ParticipantClient for NoParticipants {
+    fn owner_of(&self, _slot: Slot) -> ShardId {
+        ShardId::META
+    }
+
+    fn open(&mut self, _shard: ShardId) -> Result<WorkspaceHandle, Interruption> {
+        Err(Interruption::WorkspaceLost)
+    }
+
+    fn send(&mut self, _shard: ShardId, _request: Bytes) -> Result<Bytes, Interruption> {
+        Err(Interruption::WorkspaceLost)
+    }
+}
+
 impl CrossShardKeyspace {
-    /// `cursors` are those of all shards.
+    /// Starts a batch without participants. `cursors` are the `SCAN` cursors of all shards.
     pub fn new(
-        access: Box<dyn ShardAccess>,
+        client: Box<dyn ParticipantClient>,
         cursors: Arc<ShardScanCursors>,
         release: ReleaseVersion,
         now: LogTime,
     ) -> Self {
         let (participants, savepoint, written_bytes, round_trips, budget, interruption) = Default::default();
         Self {
-            access,
+            client,
             cursors,
             release,
             now,
@@ -142,27 +193,33 @@ impl CrossShardKeyspace {
         }
     }
 
+    /// Moves the keyspace out for scripts, which must own theirs. The caller puts it back.
+    pub(super) fn take(&mut self) -> Self {
+        let empty = Self::new(Box::new(NoParticipants), Arc::clone(&self.cursors), self.release, self.now);
+        std::mem::replace(self, empty)
+    }
+
     /// Returns the encoded size of all writes so far.
     pub fn written_bytes(&self) -> usize {
         self.written_bytes
     }
 
-    /// Returns how many messages went to stages on other nodes.
+    /// Returns how many messages went to workspaces on other nodes.
     pub fn round_trips(&self) -> usize {
         self.round_trips
     }
 
     /// Returns the part of each shard that was used.
     pub fn into_parts(self, id: CommitId) -> Vec<(ShardId, ShardPart)> {
-        let part = |Participant { stage, slots, writes }| {
+        let part = |Participant { workspace, slots, writes }| {
             let effects = || writes.iter().map(|write| write.effect);
             let encoded: Bytes = writes.iter().map(|write| &write.encoded[..]).collect::<Vec<_>>().concat().into();
             let header = PartHeader {
                 id,
                 release: self.release,
-                time: stage.time,
-                revision_before: stage.revision,
-                revision_after: writes.last().map_or(stage.revision, |write| write.effect.revision),
+                time: workspace.time,
+                revision_before: workspace.revision,
+                revision_after: writes.last().map_or(workspace.revision, |write| write.effect.revision),
                 slots,
                 write_bytes: u32::try_from(encoded.len()).expect("requests and their copies are bounded"),
                 steps: effects().map(|effect| effect.steps).sum(),
@@ -190,22 +247,22 @@ impl CrossShardKeyspace {
     }
 
     pub(super) fn owner_of(&self, key: &[u8]) -> ShardId {
-        self.access.owner_of(Slot::for_key_bytes(key))
+        self.client.owner_of(Slot::for_key_bytes(key))
     }
 
     pub(super) fn owner_of_slot(&self, slot: Slot) -> ShardId {
-        self.access.owner_of(slot)
+        self.client.owner_of(slot)
     }
 
-    /// Returns the revision and the time that a shard in use has now.
+    /// Returns the revision and the time that a participant's workspace has now.
     pub(super) fn revision_and_time(&self, shard: ShardId) -> (Revision, LogTime) {
-        let Participant { stage, writes, .. } = &self.participants[&shard];
-        (writes.last().map_or(stage.revision, |write| write.effect.revision), stage.time)
+        let Participant { workspace, writes, .. } = &self.participants[&shard];
+        (writes.last().map_or(workspace.revision, |write| write.effect.revision), workspace.time)
     }
 
-    /// Returns by how much the time of the shard `to` is ahead of that of `from`. Both are in use.
+    /// Returns by how much the time of the shard `to` is ahead of the time of `from`. Both must be participants.
     pub(super) fn clock_offset_ms(&self, from: ShardId, to: ShardId) -> i64 {
-        let [from, to] = [from, to].map(|shard| &self.participants[&shard].stage.time_at_start);
+        let [from, to] = [from, to].map(|shard| &self.participants[&shard].workspace.time_at_start);
         let gap_ms = to.start().max(from.start()).0.saturating_sub(to.end().min(from.end()).0);
         if gap_ms <= CLOCK_TOLERANCE_MS { 0 } else { to.start().0.wrapping_sub(from.start().0).cast_signed() }
     }
@@ -223,10 +280,10 @@ impl CrossShardKeyspace {
             self.written_bytes -= writes.drain(kept..).map(|write| write.encoded.len()).sum::<usize>();
         }
         for shard in changed {
-            // It must not fail for the budget.
+            // A rollback must not fail for lack of budget.
             self.budget.round_trips = self.budget.round_trips.saturating_add(1);
-            if self.ask(shard, &StageRequest::RollBack { savepoint }).is_err() {
-                self.interruption = Some(Interruption::StageLost);
+            if self.ask(shard, &WorkspaceRequest::RollBack { savepoint }).is_err() {
+                self.interruption = Some(Interruption::WorkspaceLost);
             }
         }
     }
@@ -235,35 +292,36 @@ impl CrossShardKeyspace {
     pub(super) fn run_writes(
         &mut self,
         shard: ShardId,
-        mut writes: Vec<StagedWrite>,
+        mut writes: Vec<PartWrite>,
         reply_bytes_max: usize,
-    ) -> Result<Vec<StagedOutcome>, Failure> {
+    ) -> Result<Vec<PartWriteResult>, Failure> {
         let slots = &mut self.participant(shard)?.slots;
         for write in &writes {
             match write {
-                StagedWrite::Request(request) if request.slot().is_none() => *slots = SlotSet::ALL,
-                StagedWrite::Request(request) => request.keys().for_each(|key| slots.insert_key(key)),
-                StagedWrite::Store { key, .. }
-                | StagedWrite::DeleteEphemeral(EphemeralKey { key, .. })
-                | StagedWrite::HandOver { key, .. } => {
+                PartWrite::Request(request) if request.slot().is_none() => *slots = SlotSet::ALL,
+                PartWrite::Request(request) => request.keys().for_each(|key| slots.insert_key(key)),
+                PartWrite::Store { key, .. }
+                | PartWrite::DeleteEphemeral(EphemeralKey { key, .. })
+                | PartWrite::HandOver { key, .. } => {
                     slots.insert_key(key.as_bytes());
                 }
-                // Its slot was recorded when it was looked for.
-                StagedWrite::Record(_) => {}
-                StagedWrite::Owned { .. } => unreachable!("writes get their owner below"),
+                // The record's slot was noted when the record was looked for.
+                PartWrite::Record(_) => {}
+                PartWrite::Owned { .. } => unreachable!("writes get their owner below"),
             }
         }
         if let Some((session, keys)) = &mut self.writing_for {
             writes = writes.into_iter().map(|write| write.owned_by(*session, keys)).collect();
         }
         let savepoint = self.savepoint;
-        let request = StageRequest::Run { savepoint, reply_bytes_max: reply_bytes_max as u64, writes };
-        let (StageReply::Ran(outcomes), StageRequest::Run { writes, .. }) = (self.ask(shard, &request)?, request)
+        let request = WorkspaceRequest::Run { savepoint, reply_bytes_max: reply_bytes_max as u64, writes };
+        let (WorkspaceReply::Ran(outcomes), WorkspaceRequest::Run { writes, .. }) =
+            (self.ask(shard, &request)?, request)
         else {
-            return Err(self.interrupt(Interruption::StageLost));
+            return Err(self.interrupt(Interruption::WorkspaceLost));
         };
         for (write, outcome) in writes.iter().zip(&outcomes) {
-            if let StagedOutcome::Ran { effect: Some(effect), .. } = *outcome {
+            if let PartWriteResult::Ran { effect: Some(effect), .. } = *outcome {
                 let encoded = write.to_bytes();
                 self.written_bytes += encoded.len();
                 self.participant(shard)?.writes.push(RecordedWrite { savepoint, encoded, effect });
@@ -272,28 +330,41 @@ impl CrossShardKeyspace {
         Ok(outcomes)
     }
 
-    pub(super) fn run_part(
-        &mut self,
-        shard: ShardId,
-        part: WriteRequest,
-    ) -> Result<Result<WriteResult, NamespaceViolation>, Failure> {
-        match self.run_writes(shard, vec![StagedWrite::Request(part)], usize::MAX)?.pop() {
-            Some(StagedOutcome::Ran { result, .. }) => Ok(Ok(result)),
-            Some(StagedOutcome::OverLimit(violation)) => Ok(Err(violation)),
-            Some(StagedOutcome::Failed(_)) | None => Err(self.interrupt(Interruption::StageLost)),
+    /// Runs a request whose keys are all on `shard`.
+    pub(super) fn run_on_shard(&mut self, shard: ShardId, request: WriteRequest) -> Result<WriteResult, StepError> {
+        match self.run_writes(shard, vec![PartWrite::Request(request)], usize::MAX)?.pop() {
+            Some(PartWriteResult::Ran { result, .. }) => Ok(result),
+            Some(PartWriteResult::OverLimit(violation)) => Err(StepError::OverLimit(violation)),
+            Some(PartWriteResult::Failed(_)) | None => Err(self.interrupt(Interruption::WorkspaceLost).into()),
+        }
+    }
+
+    /// Runs a request without commands on `shard`, and returns whether its conditions and its fence hold.
+    pub(super) fn check_on_shard(&mut self, shard: ShardId, check: WriteRequest) -> Result<bool, StepError> {
+        match self.run_on_shard(shard, check) {
+            Err(StepError::OverLimit(_)) => Ok(false),
+            result => Ok(matches!(result?, WriteResult::Executed { succeeded: true, .. })),
         }
     }
 
     pub(crate) fn list(&mut self, shard: ShardId, range: KeyRange) -> Result<KeyPage, Failure> {
         self.participant(shard)?.slots = SlotSet::ALL;
-        let reply = self.ask(shard, &StageRequest::List(range))?;
-        if let StageReply::Listed(page) = reply { Ok(page) } else { Err(self.interrupt(Interruption::StageLost)) }
+        let reply = self.ask(shard, &WorkspaceRequest::List(range))?;
+        if let WorkspaceReply::Listed(page) = reply {
+            Ok(page)
+        } else {
+            Err(self.interrupt(Interruption::WorkspaceLost))
+        }
     }
 
     pub(crate) fn totals(&mut self, shard: ShardId) -> Result<ShardTotals, Failure> {
         self.participant(shard)?.slots = SlotSet::ALL;
-        let reply = self.ask(shard, &StageRequest::Totals)?;
-        if let StageReply::Totals(totals) = reply { Ok(totals) } else { Err(self.interrupt(Interruption::StageLost)) }
+        let reply = self.ask(shard, &WorkspaceRequest::Totals)?;
+        if let WorkspaceReply::Totals(totals) = reply {
+            Ok(totals)
+        } else {
+            Err(self.interrupt(Interruption::WorkspaceLost))
+        }
     }
 
     pub(super) fn ownerships(
@@ -304,36 +375,35 @@ impl CrossShardKeyspace {
         for (shard, keys) in self.group_by_shard(keys, Key::as_bytes) {
             let slots = &mut self.participant(shard)?.slots;
             keys.iter().for_each(|key| slots.insert_key(key.as_bytes()));
-            let request =
-                if self.release < ReleaseVersion::V0_4 { StageRequest::Revisions } else { StageRequest::Ownerships };
+            let request = if self.release < ReleaseVersion::V0_4 {
+                WorkspaceRequest::Revisions
+            } else {
+                WorkspaceRequest::Ownerships
+            };
             let reply = self.ask(shard, &request(keys.clone()))?;
-            if let StageReply::Ownerships(ownerships) = reply {
+            if let WorkspaceReply::Ownerships(ownerships) = reply {
                 found.extend(keys.into_iter().zip(ownerships));
-            } else if let StageReply::Revisions(revisions) = reply {
+            } else if let WorkspaceReply::Revisions(revisions) = reply {
                 let unowned = revisions.into_iter().map(|revision| KeyOwnership { revision, owner: None });
                 found.extend(keys.into_iter().zip(unowned));
             } else {
-                return Err(self.interrupt(Interruption::StageLost));
+                return Err(self.interrupt(Interruption::WorkspaceLost));
             }
         }
         Ok(found)
     }
 
-    pub(super) fn find_record(
-        &mut self,
-        slot: Slot,
-        request: Idempotency,
-    ) -> Result<Result<Option<IdempotencyRecord>, IdempotencyError>, Failure> {
+    /// Returns the result that an idempotency key dictates: the recorded one, or a refusal. `None`: the request must run.
+    pub(super) fn recorded_result(&mut self, slot: Slot, key: Idempotency) -> Result<Option<WriteResult>, Failure> {
         let shard = self.owner_of_slot(slot);
         self.participant(shard)?.slots.insert(slot);
-        let reply = self.ask(shard, &StageRequest::FindRecord(request))?;
-        if let StageReply::Refused(error) = reply {
-            return Ok(Err(error));
-        }
-        if let StageReply::Record(record) = reply {
-            Ok(Ok(record))
+        let reply = self.ask(shard, &WorkspaceRequest::FindRecord(key))?;
+        if let WorkspaceReply::Record(record) = reply {
+            Ok(record.map(|record| record.result()))
+        } else if let WorkspaceReply::Refused(error) = reply {
+            Ok(Some(WriteResult::refused(error)))
         } else {
-            Err(self.interrupt(Interruption::StageLost))
+            Err(self.interrupt(Interruption::WorkspaceLost))
         }
     }
 
@@ -353,7 +423,7 @@ impl CrossShardKeyspace {
         keyspace
     }
 
-    /// Returns a keyspace with copies of those of these keys that exist. Its time is 0, so nothing in it expires.
+    /// Copies the existing ones of `keys` from their shards into a new keyspace, whose time is 0 so that nothing expires.
     pub(crate) fn gather(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<Keyspace, Failure> {
         let (mut gathered, mut left_bytes) = (self.empty_keyspace(), self.budget.copied_bytes);
         for (shard, mut keys) in self.group_by_shard(keys, Key::as_bytes) {
@@ -361,12 +431,12 @@ impl CrossShardKeyspace {
             keys.dedup();
             let participant = self.participant(shard)?;
             keys.iter().for_each(|key| participant.slots.insert_key(key.as_bytes()));
-            // A stage here shares its collections.
-            let is_remote = participant.stage.local.is_none();
+            // A workspace here shares its collections.
+            let is_remote = participant.workspace.local.is_none();
             let bytes_max =
                 if is_remote { left_bytes.min(limits::PEER_RESPONSE_BYTES_MAX as u64 / 2) } else { u64::MAX };
-            let reply = self.ask(shard, &StageRequest::Fetch { bytes_max, keys: keys.clone() })?;
-            let StageReply::Fetched(values) = reply else { return Err(too_large_to_copy()) };
+            let reply = self.ask(shard, &WorkspaceRequest::Fetch { bytes_max, keys: keys.clone() })?;
+            let WorkspaceReply::Fetched(values) = reply else { return Err(too_large_to_copy()) };
             for (key, value) in keys.iter().zip(values).filter_map(|(key, value)| Some((key, value?))) {
                 left_bytes = left_bytes.saturating_sub(if is_remote { value.accounted_bytes() } else { 0 });
                 let ExpiringValue { content, deadline } = value;
@@ -383,33 +453,33 @@ impl CrossShardKeyspace {
         match self.participants.entry(shard) {
             Entry::Occupied(known) => Ok(known.into_mut()),
             Entry::Vacant(new) => {
-                let stage = self.access.open(shard).map_err(|why| {
+                let workspace = self.client.open(shard).map_err(|why| {
                     self.interruption = self.interruption.max(Some(why));
                     INTERRUPTED
                 })?;
-                self.now = self.now.max(stage.time);
-                Ok(new.insert(Participant { stage, slots: SlotSet::default(), writes: Vec::new() }))
+                self.now = self.now.max(workspace.time);
+                Ok(new.insert(Participant { workspace, slots: SlotSet::default(), writes: Vec::new() }))
             }
         }
     }
 
-    fn ask(&mut self, shard: ShardId, request: &StageRequest) -> Result<StageReply, Failure> {
-        if let Some(stage) = &mut self.participant(shard)?.stage.local {
-            return Ok(stage.handle(request));
+    fn ask(&mut self, shard: ShardId, request: &WorkspaceRequest) -> Result<WorkspaceReply, Failure> {
+        if let Some(workspace) = &mut self.participant(shard)?.workspace.local {
+            return Ok(workspace.handle(request));
         }
         let Some(left) = self.budget.round_trips.checked_sub(1) else {
-            return Err(self.interrupt(Interruption::NeedsFullRun));
+            return Err(self.interrupt(Interruption::SlowScript));
         };
         (self.budget.round_trips, self.round_trips) = (left, self.round_trips + 1);
         let reply = match self.interruption {
-            Some(Interruption::StageLost) => Err(Interruption::StageLost),
-            Some(_) | None => self.access.send(shard, request.to_bytes()),
+            Some(Interruption::WorkspaceLost) => Err(Interruption::WorkspaceLost),
+            Some(_) | None => self.client.send(shard, request.to_bytes()),
         };
-        let reply = reply.and_then(|bytes| StageReply::from_bytes(bytes).or(Err(Interruption::StageLost)));
+        let reply = reply.and_then(|bytes| WorkspaceReply::from_bytes(bytes).or(Err(Interruption::WorkspaceLost)));
         reply.map_err(|why| self.interrupt(why))
     }
 
-    /// Notes why the running request has no result, unless there is a worse reason.
+    /// Notes why the running request is interrupted, unless a worse reason is known. Returns the failure of its call.
     pub(super) fn interrupt(&mut self, why: Interruption) -> Failure {
         self.interruption = self.interruption.max(Some(why));
         INTERRUPTED

@@ -5,29 +5,25 @@ use std::collections::BTreeMap;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 
-use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget};
-use super::stage::StagedWrite;
+use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget, RunError, StepError};
+use super::workspace::PartWrite;
 use crate::commands::check_reply_size;
 use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::{RedisReply, ScriptTimeLimit};
 use crate::entry::modifiers::IdempotencyRecord;
-use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, KeyCommand, SingleTxnOrBatchMode, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::limit;
 
-/// What a request comes to, if its shards could be reached.
-type RequestResult = Result<WriteResult, NamespaceViolation>;
-
 impl CrossShardKeyspace {
-    /// Runs a request after those before it. One that is interrupted, or exceeds a limit, leaves no writes.
+    /// Runs a request on top of the writes of the batch's earlier requests.
     pub fn run_request(
-        mut self,
+        &mut self,
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (Self, Result<RequestResult, Interruption>) {
+    ) -> Result<WriteResult, RunError> {
         let is_brief =
             request.has_scripts() && request.batch_options().is_some_and(|it| it.script_time == ScriptTimeLimit::Brief);
         self.budget = RequestBudget {
@@ -35,112 +31,89 @@ impl CrossShardKeyspace {
             copied_bytes: 2 * CommandLimitsAndSeed::for_atomicity_mode(&request.mode).value_bytes_max as u64,
         };
         let savepoint = self.savepoint();
-        let result;
-        (self, result) = self.run_once(request, run);
-        if !matches!(result, Ok(Ok(_))) || self.interruption.is_some() {
+        let result = self.run_idempotently(request, run);
+        if result.is_err() || self.interruption.is_some() {
             self.roll_back_to(savepoint);
         }
-        let result = match self.interruption.take() {
-            Some(why) => Err(why),
-            None => result.or(Err(Interruption::StageLost)),
-        };
-        (self, result)
+        match (self.interruption.take(), result) {
+            (None, Ok(result)) => Ok(result),
+            (None, Err(StepError::OverLimit(violation))) => Err(RunError::OverLimit(violation)),
+            (why, _) => Err(RunError::Interrupted(why.unwrap_or(Interruption::WorkspaceLost))),
+        }
     }
 
-    /// Runs a request, unless its idempotency key says that it has run.
-    fn run_once(
-        mut self,
+    /// Runs a request and records its result, unless its idempotency key says that the request has run before.
+    fn run_idempotently(
+        &mut self,
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (Self, Result<RequestResult, Failure>) {
-        let Some(idempotency) = request.modifiers().idempotency else { return self.run_or_undo(request, run) };
+    ) -> Result<WriteResult, StepError> {
+        let Some(idempotency) = request.modifiers().idempotency else { return self.run_or_abort(request, run) };
         let slot = Slot::for_key_bytes(request.record_key());
-        match self.find_record(slot, idempotency) {
-            Ok(Ok(None)) => {}
-            Ok(Ok(Some(record))) => return (self, Ok(Ok(record.result()))),
-            Ok(Err(error)) => return (self, Ok(Ok(WriteResult::refused(error)))),
-            Err(why) => return (self, Err(why)),
+        if let Some(result) = self.recorded_result(slot, idempotency)? {
+            return Ok(result);
         }
         let (shard, written_before) = (self.owner_of_slot(slot), self.written_bytes());
-        let mut ran;
-        (self, ran) = self.run_or_undo(request, run);
+        let result = self.run_or_abort(request, run)?;
         let has_written = written_before < self.written_bytes();
-        if let Ok(Ok(result)) = &ran
-            && let Some(record) = IdempotencyRecord::of(request, result, has_written, self.revision_and_time(shard))
-        {
-            ran = self.run_writes(shard, vec![StagedWrite::Record(record)], usize::MAX).and(ran);
+        if let Some(record) = IdempotencyRecord::of(request, &result, has_written, self.revision_and_time(shard)) {
+            self.run_writes(shard, vec![PartWrite::Record(record)], usize::MAX)?;
         }
-        (self, ran)
+        Ok(result)
     }
 
-    /// Runs a request. If it is aborted, it leaves no writes.
-    fn run_or_undo(
-        mut self,
-        request: &WriteRequest,
-        run: &mut ScriptRunnerFn<'_>,
-    ) -> (Self, Result<RequestResult, Failure>) {
+    /// Runs a request with its modifiers. A request that is aborted, also by a session's refusal, leaves no writes.
+    fn run_or_abort(&mut self, request: &WriteRequest, run: &mut ScriptRunnerFn<'_>) -> Result<WriteResult, StepError> {
         let savepoint = self.savepoint();
-        let result;
-        (self, result) = match self.apply_modifiers_before(request) {
-            Ok(Ok(modified)) => {
-                let (mut shards, result) = self.run_conditions_and_commands(&modified.request, run);
-                let result = match result {
-                    Ok(Ok(result)) => shards.apply_modifiers_after(modified, result).map(Ok),
-                    failed => failed,
-                };
-                (shards, result)
-            }
-            Ok(Err(error)) => (self, Ok(Ok(WriteResult::refused(error)))),
-            Err(why) => (self, Err(why)),
+        let ran = self.apply_modifiers_before(request).and_then(|modified| {
+            let result = self.run_conditions_and_commands(&modified.request, run)?;
+            self.apply_modifiers_after(modified, result)
+        });
+        let result = match ran {
+            Err(StepError::Session(error)) => WriteResult::refused(error),
+            ran => ran?,
         };
-        if matches!(result, Ok(Ok(WriteResult::Aborted { .. }))) {
+        if matches!(result, WriteResult::Aborted { .. }) {
             self.roll_back_to(savepoint);
         }
-        (self, result)
+        Ok(result)
     }
 
     fn run_conditions_and_commands(
-        mut self,
+        &mut self,
         request: &WriteRequest,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (Self, Result<RequestResult, Failure>) {
+    ) -> Result<WriteResult, StepError> {
         if let [KeyCommand::Session(command)] = &request.commands[..] {
-            let result = self.run_session_command(command).map(Ok);
-            return (self, result);
+            return self.run_session_command(command);
         }
-        if request.mode == SingleTxnOrBatchMode::Single {
-            let result = self.run_single(request);
-            return (self, result);
-        }
-        let result = match (self.conditions_hold(request), &request.mode) {
-            (Err(why), _) => Err(why),
-            (Ok(succeeded), SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max }) => {
+        match &request.mode {
+            SingleTxnOrBatchMode::Single => self.run_single(request),
+            SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
+                let succeeded = self.conditions_hold(request)?;
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
             }
-            (Ok(false), _) => Ok(Ok(WriteResult::ConditionFailed { current: None })),
-            (Ok(true), SingleTxnOrBatchMode::Single) => unreachable!("it runs whole on its shard"),
-            (Ok(true), SingleTxnOrBatchMode::Batch(options)) => {
-                let outcome;
-                (self, outcome) = self.run_batch(request, options, run);
-                Ok(Ok(options.result(outcome)))
-            }
-        };
-        (self, result)
+            SingleTxnOrBatchMode::Batch(options) => Ok(if self.conditions_hold(request)? {
+                options.result(self.run_calls_or_undo(request, options, run))
+            } else {
+                WriteResult::ConditionFailed { current: None }
+            }),
+        }
     }
 
-    /// Runs a single command, whose modifiers are all that concerns another shard.
-    fn run_single(&mut self, request: &WriteRequest) -> Result<RequestResult, Failure> {
+    /// Runs a single command on its key's shard. Only the request's modifiers concern another shard.
+    fn run_single(&mut self, request: &WriteRequest) -> Result<WriteResult, StepError> {
         let shard = self.owner_of(request.keys().next().expect("it has a key"));
-        let result = self.run_part(shard, WriteRequest { modifiers: None, ..request.clone() })?;
-        let Ok(WriteResult::Executed { results, .. }) = result else { return Ok(result) };
+        let result = self.run_on_shard(shard, WriteRequest { modifiers: None, ..request.clone() })?;
+        let WriteResult::Executed { results, .. } = result else { return Ok(result) };
         let (revision, log_time) = self.revision_and_time(shard);
         let of_shard =
             |result: KeyCommandResult| KeyCommandResult::OfShard { result: result.into(), revision, log_time };
-        Ok(Ok(WriteResult::executed(results.into_iter().map(of_shard))))
+        Ok(WriteResult::executed(results.into_iter().map(of_shard)))
     }
 
-    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, Failure> {
+    fn conditions_hold(&mut self, request: &WriteRequest) -> Result<bool, StepError> {
         for (shard, conditions) in self.group_by_shard(request.conditions.iter().cloned(), |it| it.key.as_bytes()) {
             let check = match request.batch_options() {
                 Some(_) => {
@@ -149,20 +122,20 @@ impl CrossShardKeyspace {
                 }
                 None => WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0),
             };
-            if !matches!(self.run_part(shard, check)?, Ok(WriteResult::Executed { succeeded: true, .. })) {
+            if !self.check_on_shard(shard, check)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Each command has one key, so those of different shards do not depend on each other.
+    /// Runs a transaction's commands shard by shard: each has one key, so no command depends on another shard's.
     fn run_transaction(
         &mut self,
         commands: &[KeyCommand],
         succeeded: bool,
         read_bytes_max: u32,
-    ) -> Result<RequestResult, Failure> {
+    ) -> Result<WriteResult, StepError> {
         let mut by_shard = BTreeMap::<_, (Vec<u16>, Vec<_>)>::new();
         for (index, command) in (0..).zip(commands) {
             let key = command.key().expect("calls go in batches");
@@ -173,7 +146,7 @@ impl CrossShardKeyspace {
         let (mut results, mut aborts, mut violations) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         let (mut left_bytes, written_before) = (read_bytes_max, self.written_bytes());
         for (shard, (indexes, commands)) in by_shard {
-            match self.run_part(shard, WriteRequest::transaction(Vec::new(), commands, Vec::new(), left_bytes))? {
+            match self.run_on_shard(shard, WriteRequest::transaction(Vec::new(), commands, Vec::new(), left_bytes)) {
                 Ok(WriteResult::Executed { results: of_shard, .. }) => {
                     let (revision, log_time) = self.revision_and_time(shard);
                     for (index, result) in indexes.into_iter().zip(of_shard) {
@@ -189,40 +162,45 @@ impl CrossShardKeyspace {
                 Ok(WriteResult::ConditionFailed { .. } | WriteResult::Undone(_)) => {
                     unreachable!("it has no conditions or calls")
                 }
-                Err(violation) => violations.push(violation),
+                Err(StepError::OverLimit(violation)) => violations.push(violation),
+                Err(error) => return Err(error),
             }
         }
         let changed = written_before < self.written_bytes();
-        Ok(match (aborts.pop_first(), violations.pop()) {
+        match (aborts.pop_first(), violations.pop()) {
             (Some((index, reason)), _) => Ok(WriteResult::Aborted { succeeded, index, reason }),
-            (None, Some(violation)) => Err(violation),
+            (None, Some(violation)) => Err(StepError::OverLimit(violation)),
             (None, None) => Ok(WriteResult::Executed { succeeded, changed, results: results.into_values().collect() }),
-        })
+        }
     }
 
-    fn run_batch(
-        mut self,
-        batch: &WriteRequest,
+    /// Runs a request's calls, scripts among them. After a failure of the whole request, none of its writes is left.
+    fn run_calls_or_undo(
+        &mut self,
+        request: &WriteRequest,
         options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> (Self, Result<Vec<RedisReply>, Failure>) {
-        if batch.has_scripts() {
-            let mut stage = ScriptScratchKeyspace::across_shards(self, options);
-            let outcome = stage.run_batch(batch, options, |_| ScriptKeyScope::Everywhere, run);
-            let mut shards = stage.into_shards();
+    ) -> Result<Vec<RedisReply>, Failure> {
+        if request.has_scripts() {
+            let mut scratch = ScriptScratchKeyspace::across_shards(self.take(), options);
+            let outcome = scratch.run_batch(request, options, |_| ScriptKeyScope::Everywhere, run);
+            *self = scratch.into_shards();
             if outcome.as_ref().is_err_and(|why| why.kind() == FailureKind::Slow) {
-                shards.interrupt(Interruption::NeedsFullRun);
+                self.interrupt(Interruption::SlowScript);
             }
-            return (shards, outcome);
+            return outcome;
         }
         let savepoint = self.savepoint();
-        let outcome = self.run_calls(batch, options).inspect_err(|_| self.roll_back_to(savepoint));
-        (self, outcome)
+        self.run_calls(request, options).inspect_err(|_| self.roll_back_to(savepoint))
     }
 
-    /// Runs a batch without scripts. After an error it must be undone.
-    fn run_calls(&mut self, batch: &WriteRequest, options: &BatchExecutionContext) -> Result<Vec<RedisReply>, Failure> {
-        let calls: Vec<_> = batch.calls().collect();
+    /// Runs a request's calls, none of which is a script. After an error, the caller must undo their writes.
+    fn run_calls(
+        &mut self,
+        request: &WriteRequest,
+        options: &BatchExecutionContext,
+    ) -> Result<Vec<RedisReply>, Failure> {
+        let calls: Vec<_> = request.calls().collect();
         let (mut context, mut outputs) = (CommandLimitsAndSeed::from_batch(options), Vec::with_capacity(calls.len()));
         let copied_bytes = self.budget.copied_bytes;
         while let rest @ [next, ..] = &calls[outputs.len()..] {

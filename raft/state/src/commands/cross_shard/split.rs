@@ -9,30 +9,30 @@ use crate::commands::stream::read::XreadArgPositions;
 use crate::commands::{CommandSpec, KeySpec};
 use crate::entry::call::{RedisCall, RedisReply};
 
-/// How the replies of a call's parts make up its own.
+/// How the reply of a call that was split by shard is put together from the replies of its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplyMerge {
-    /// They list values. For each of these, in the order of the parts, this has its position in the reply.
+    /// Each part lists values, as for `MGET`. The numbers are the positions of all those values in the call's reply.
     Values(Vec<usize>),
-    /// Counts are added and lists joined. Others are all the same.
+    /// Counts are added and lists joined. Any other replies are the same for all parts.
     Sum,
-    /// They are 1, or else the call has no effect and replies 0.
+    /// Every part replies 1, or else the whole call has no effect and replies 0, as `MSETNX` does.
     AllOrNothing,
-    /// They list streams, or are nil.
+    /// Each part lists streams or is nil, as for `XREAD`.
     Streams,
-    /// The first that is not nil is the reply. The parts after it must not run.
+    /// The first reply that is not nil is the call's, as for `BLPOP`. The later parts must not run.
     FirstFound,
 }
 
 impl RedisCall {
-    /// Returns the shard of all its keys, if it has keys and they share one.
+    /// Returns the shard of the call's keys, if the call has keys and they share one.
     pub fn only_shard(&self, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<ShardId> {
         let mut shards = self.keys().map(owner_of);
         let first = shards.next()?;
         (shards.all(|shard| shard == first) && !self.has_patterns_across_slots()).then_some(first)
     }
 
-    /// Returns the parts of a valid call, if it can be split.
+    /// Splits a valid call into a call for each shard. `None`: the operation needs its keys together.
     pub fn split(&self, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<(Vec<(ShardId, Self)>, ReplyMerge)> {
         let (operation, args) = (CommandSpec::by_number(self.operation)?, &self.args[..]);
         let part = |key: &Bytes, args: &[&[Bytes]]| (owner_of(key), Self { args: args.concat(), ..*self });

@@ -11,7 +11,7 @@ use super::delete::DELPREFIX;
 use super::exists::RANDOMKEY;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_cursor, parse_integer};
 use crate::commands::cross_shard::keyspace::CrossShardKeyspace;
-use crate::commands::cross_shard::stage::{KeyPage, KeyRange, ShardTotals};
+use crate::commands::cross_shard::workspace::{KeyPage, KeyRange, ShardTotals};
 use crate::commands::glob::{glob_matches, literal_prefix};
 use crate::commands::{redis_version, run_read_call};
 use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, SeededRng};

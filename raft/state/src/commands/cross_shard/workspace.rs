@@ -1,5 +1,5 @@
-//! A copy of one shard, on which requests across shards run before they are logged. If the coordinator has no replica
-//! of the shard, the copy stays at its leader, and the messages below travel.
+//! A participant's workspace, and the messages that it answers. If the coordinator has no replica of the participant,
+//! the workspace stays at the participant's leader, and the messages travel.
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision};
@@ -23,67 +23,67 @@ use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
 use crate::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
 
+/// A private copy of one shard, on which requests across shards run before their writes are logged.
 #[derive(Debug)]
-pub struct ShardStage {
+pub struct Workspace {
     keyspace: Keyspace,
     /// What undoes the writes after each savepoint, oldest first.
     undo: Vec<(u32, UndoLog)>,
 }
 
-/// What a stage runs. Those that change something make up the shard's part, and run again when it is committed.
+/// A step of a request across shards that concerns one shard. It runs on the shard's workspace first. If it changes
+/// anything there, it is logged in the shard's part, and runs again on the real data when the part is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum StagedWrite {
-    /// A transaction, or a batch of at most one call.
+pub(crate) enum PartWrite {
+    /// A request with keys of this shard only: a transaction, or at most one call.
     Request(WriteRequest),
     /// What a call has made of a key, from keys of other shards.
     Store {
         key: Key,
-        /// `None`: it is deleted.
+        /// `None`: the key is deleted.
         value: Option<ExpiringValue>,
         /// The call's operation, which names the event.
         operation: u16,
     },
-    /// Deletes a key of a session that ends, unless it has another revision.
+    /// Deletes a key of a session that ends, unless the key has another revision.
     DeleteEphemeral(EphemeralKey),
+    /// Stores a request's result under its idempotency key.
     Record(IdempotencyRecord),
-    /// A request or a store on behalf of a session, which then owns what it has stored. Since 0.4, as is the next.
-    Owned {
-        session: SessionId,
-        write: Box<Self>,
-    },
-    /// Has an ephemeral key of release 0.3 name its session.
-    HandOver {
-        key: Key,
-        session: SessionId,
-    },
+    /// A write on behalf of a session, which then owns the keys that the write stores. Since 0.4.
+    Owned { session: SessionId, write: Box<Self> },
+    /// Marks an ephemeral key that release 0.3 has stored with the session that owns it. Since 0.4.
+    HandOver { key: Key, session: SessionId },
 }
 
+/// A key's revision, and the session that owns the key if it is ephemeral.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyOwnership {
-    /// 0 for a key that does not exist.
+    /// The revision is 0 if the key does not exist.
     pub(super) revision: Revision,
     pub(super) owner: Option<SessionId>,
 }
 
+/// A key's content and deadline, as they are copied from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpiringValue {
     pub(super) content: KeyContent,
     pub(super) deadline: Option<LogTime>,
 }
 
+/// What the coordinator asks of a shard's workspace while a request runs.
 #[derive(Debug)]
-pub(super) enum StageRequest {
+pub(super) enum WorkspaceRequest {
     /// Runs writes in order, until their replies exceed `reply_bytes_max` together.
     Run {
         savepoint: u32,
         reply_bytes_max: u64,
-        writes: Vec<StagedWrite>,
+        writes: Vec<PartWrite>,
     },
     /// Undoes the writes of this savepoint and of later ones.
     RollBack {
         savepoint: u32,
     },
-    /// Copies values, if they count at most `bytes_max` together.
+    /// Copies the values of keys, if their accounted size is at most `bytes_max` together.
     Fetch {
         bytes_max: u64,
         keys: Vec<Key>,
@@ -91,91 +91,102 @@ pub(super) enum StageRequest {
     List(KeyRange),
     Totals,
     Revisions(Vec<Key>),
+    /// Looks for the stored result of an earlier request with this idempotency key.
     FindRecord(Idempotency),
-    /// Since 0.4, in place of `Revisions`.
+    /// Asks for the revisions and the owners of keys. Since 0.4, in place of `Revisions`.
     Ownerships(Vec<Key>),
 }
 
+/// A workspace's answer to a [`WorkspaceRequest`].
 #[derive(Debug)]
-pub(super) enum StageReply {
-    Ran(Vec<StagedOutcome>),
+pub(super) enum WorkspaceReply {
+    Ran(Vec<PartWriteResult>),
     RolledBack,
     Fetched(Vec<Option<ExpiringValue>>),
+    /// The values to fetch exceed the request's limit.
     TooLarge,
     Listed(KeyPage),
     Totals(ShardTotals),
-    /// 0 for a key that does not exist.
+    /// The revision of each key that was asked for; 0 for a key that does not exist.
     Revisions(Vec<Revision>),
     Record(Option<IdempotencyRecord>),
+    /// The idempotency key that was looked for cannot be used.
     Refused(IdempotencyError),
     Ownerships(Vec<KeyOwnership>),
 }
 
+/// What came of running one [`PartWrite`] on a workspace.
 #[derive(Debug)]
-pub(super) enum StagedOutcome {
+pub(super) enum PartWriteResult {
     Ran {
         result: WriteResult,
-        /// `None`: it changed nothing.
+        /// `None`: the write changed nothing, and is not logged.
         effect: Option<WriteEffect>,
     },
-    /// A call has failed. Within a result, the failure would lose its kind on the way.
+    /// The write's call has failed. Inside a [`WriteResult`], the failure would lose its kind between nodes.
     Failed(Failure),
     OverLimit(NamespaceViolation),
 }
 
+/// What one write has done to a workspace, and so will do to the shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteEffect {
     /// The shard's revision after the write.
     pub(super) revision: Revision,
-    /// By how much its accounted bytes grew.
+    /// By how much the shard's accounted bytes grew.
     pub(super) growth_bytes: i64,
     /// The accounted size of the largest key that grew; 0 if none did.
     pub(super) grown_key_bytes: u64,
+    /// The estimated work of applying the write.
     pub(super) steps: u64,
 }
 
-/// The keys with a prefix, from one on.
+/// Selects a page of a shard's keys: those with a prefix, from the key `from` on.
 #[derive(Debug)]
 pub(crate) struct KeyRange {
-    /// The prefix, with its database.
-    prefix: (u8, Bytes),
+    /// The number of the database.
+    db: u8,
+    prefix: Bytes,
     from: Bytes,
     count_max: u32,
 }
 
+/// The keys of one shard that a [`KeyRange`] selects.
 #[derive(Debug)]
 pub(crate) struct KeyPage {
-    /// Ascending. One without a type has expired.
+    /// The names in ascending order, with their types. A key without a type has expired.
     pub(crate) keys: Vec<(Bytes, Option<ValueType>)>,
+    /// The first key of the next page, if there is one.
     pub(crate) next: Option<Bytes>,
 }
 
+/// How many keys and accounted bytes one shard holds.
 #[derive(Debug)]
 pub(crate) struct ShardTotals {
-    /// For each database, its keys and those of them that expire.
+    /// For each database, the number of keys and the number of keys that expire.
     pub(crate) dbs: Vec<(u64, u64)>,
     pub(crate) bytes: u64,
 }
 
-impl ShardStage {
+impl Workspace {
     pub(crate) fn new(mut keyspace: Keyspace, time: LogTime, release: ReleaseVersion) -> Self {
         keyspace.upgrade_release(release);
         keyspace.advance_time_and_expire_keys(time, 0, &mut AppliedKeyChanges::default());
         Self { keyspace, undo: Vec::new() }
     }
 
-    /// Answers a coordinator on another node.
+    /// Answers the encoded [`WorkspaceRequest`] of a coordinator on another node.
     pub fn handle_encoded(&mut self, request: Bytes) -> Result<Bytes, DecodeError> {
-        Ok(self.handle(&StageRequest::from_bytes(request)?).to_bytes())
+        Ok(self.handle(&WorkspaceRequest::from_bytes(request)?).to_bytes())
     }
 
-    pub(super) fn handle(&mut self, request: &StageRequest) -> StageReply {
+    pub(super) fn handle(&mut self, request: &WorkspaceRequest) -> WorkspaceReply {
         match request {
-            StageRequest::Run { savepoint, reply_bytes_max, writes } => {
+            WorkspaceRequest::Run { savepoint, reply_bytes_max, writes } => {
                 let (mut outcomes, mut bytes) = (Vec::with_capacity(writes.len()), 0);
                 for write in writes {
                     let outcome = self.run(*savepoint, write);
-                    if let StagedOutcome::Ran { result, .. } = &outcome {
+                    if let PartWriteResult::Ran { result, .. } = &outcome {
                         bytes += result.call_replies().map(RedisReply::approx_bytes).sum::<usize>() as u64;
                     }
                     outcomes.push(outcome);
@@ -183,36 +194,38 @@ impl ShardStage {
                         break;
                     }
                 }
-                StageReply::Ran(outcomes)
+                WorkspaceReply::Ran(outcomes)
             }
-            StageRequest::RollBack { savepoint } => {
+            WorkspaceRequest::RollBack { savepoint } => {
                 while let Some((_, undo)) = self.undo.pop_if(|(its, _)| *savepoint <= *its) {
                     self.keyspace.roll_back(undo, &mut AppliedKeyChanges::default());
                 }
-                StageReply::RolledBack
+                WorkspaceReply::RolledBack
             }
-            StageRequest::Fetch { bytes_max, keys } if *bytes_max < keys.iter().map(|it| self.size_of(it)).sum() => {
-                StageReply::TooLarge
+            WorkspaceRequest::Fetch { bytes_max, keys }
+                if *bytes_max < keys.iter().map(|it| self.size_of(it)).sum() =>
+            {
+                WorkspaceReply::TooLarge
             }
-            StageRequest::Fetch { keys, .. } => {
-                StageReply::Fetched(keys.iter().map(|key| ExpiringValue::of(&self.keyspace, key)).collect())
+            WorkspaceRequest::Fetch { keys, .. } => {
+                WorkspaceReply::Fetched(keys.iter().map(|key| ExpiringValue::of(&self.keyspace, key)).collect())
             }
-            StageRequest::List(range) => StageReply::Listed(range.list(&self.keyspace)),
-            StageRequest::Totals => StageReply::Totals(ShardTotals::of(&self.keyspace)),
-            StageRequest::Revisions(keys) => {
-                StageReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
+            WorkspaceRequest::List(range) => WorkspaceReply::Listed(range.list(&self.keyspace)),
+            WorkspaceRequest::Totals => WorkspaceReply::Totals(ShardTotals::of(&self.keyspace)),
+            WorkspaceRequest::Revisions(keys) => {
+                WorkspaceReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
             }
-            StageRequest::Ownerships(keys) => {
-                StageReply::Ownerships(keys.iter().map(|key| KeyOwnership::of(&self.keyspace, key)).collect())
+            WorkspaceRequest::Ownerships(keys) => {
+                WorkspaceReply::Ownerships(keys.iter().map(|key| KeyOwnership::of(&self.keyspace, key)).collect())
             }
-            StageRequest::FindRecord(request) => {
+            WorkspaceRequest::FindRecord(request) => {
                 let found = self.keyspace.idempotency.find(request, self.keyspace.now());
-                found.map_or_else(StageReply::Refused, StageReply::Record)
+                found.map_or_else(WorkspaceReply::Refused, WorkspaceReply::Record)
             }
         }
     }
 
-    fn run(&mut self, savepoint: u32, write: &StagedWrite) -> StagedOutcome {
+    fn run(&mut self, savepoint: u32, write: &PartWrite) -> PartWriteResult {
         let (keys, steps) = (write.written_keys(), write.estimate_steps(&self.keyspace));
         if !keys.is_empty() || write.is_flush() || write.changes_tables() {
             if self.undo.last().is_none_or(|(last, _)| *last != savepoint) {
@@ -227,15 +240,15 @@ impl ShardStage {
                 undo.save_tables(&self.keyspace);
             }
         }
-        let largest = |stage: &Self| keys.iter().map(|key| stage.size_of(key)).max().unwrap_or(0);
+        let largest = |workspace: &Self| keys.iter().map(|key| workspace.size_of(key)).max().unwrap_or(0);
         let (revision, bytes, largest_before) = (self.keyspace.revision(), self.keyspace.bytes(), largest(self));
         let result = match write.apply(&mut self.keyspace, &mut AppliedKeyChanges::default()) {
-            Ok(WriteResult::Undone(why)) => return StagedOutcome::Failed(why),
+            Ok(WriteResult::Undone(why)) => return PartWriteResult::Failed(why),
             Ok(result) => result,
-            Err(violation) => return StagedOutcome::OverLimit(violation),
+            Err(violation) => return PartWriteResult::OverLimit(violation),
         };
         if let Some(why) = result.call_replies().next().and_then(RedisReply::failure) {
-            return StagedOutcome::Failed(why.clone().for_release(self.keyspace.release()));
+            return PartWriteResult::Failed(why.clone().for_release(self.keyspace.release()));
         }
         let effect = (revision < self.keyspace.revision()).then(|| WriteEffect {
             revision: self.keyspace.revision(),
@@ -243,7 +256,7 @@ impl ShardStage {
             grown_key_bytes: Some(largest(self)).filter(|now| largest_before < *now).unwrap_or(0),
             steps,
         });
-        StagedOutcome::Ran { result, effect }
+        PartWriteResult::Ran { result, effect }
     }
 
     fn size_of(&self, key: &Key) -> u64 {
@@ -261,7 +274,7 @@ impl KeyOwnership {
     }
 }
 
-impl StagedWrite {
+impl PartWrite {
     pub(crate) fn apply(
         &self,
         keyspace: &mut Keyspace,
@@ -307,7 +320,7 @@ impl StagedWrite {
         Ok(result)
     }
 
-    /// Makes it a write on behalf of a session if it can store keys, and adds those to `keys`.
+    /// Makes a write that can store keys one on behalf of `session`, and adds those keys to `keys`.
     pub(super) fn owned_by(self, session: SessionId, keys: &mut impl Extend<Key>) -> Self {
         let written = self.written_keys();
         if written.is_empty() || self.changes_tables() {
@@ -360,7 +373,8 @@ impl ExpiringValue {
         Some(Self { content: stored.content().without_expired(keyspace.now()), deadline: stored.deadline() })
     }
 
-    /// Returns it for a shard whose time is so much ahead, where it has as long left, and has been idle as long.
+    /// Adjusts the value's times for a shard whose clock is `offset_ms` ahead, so that the value has as long left to live
+    /// there, and has been idle as long.
     pub(super) fn shifted_by(mut self, offset_ms: i64) -> Self {
         if offset_ms == 0 {
             return self;
@@ -381,15 +395,14 @@ impl ExpiringValue {
 }
 
 impl KeyRange {
-    /// A page has one key more than `wanted`, which is where a scan resumes, if that is not too many.
+    /// Selects `wanted` keys, up to the limit of a page, and one more, at which a scan resumes.
     pub(crate) fn new(db: Database, prefix: &[u8], from: Bytes, wanted: usize) -> Self {
         let count_max = u32::try_from(wanted.min(limits::PAGE_KEYS_MAX) + 1).expect("a page is short");
-        Self { prefix: (db.number(), Bytes::copy_from_slice(prefix)), from, count_max }
+        Self { db: db.number(), prefix: Bytes::copy_from_slice(prefix), from, count_max }
     }
 
     pub(crate) fn list(&self, keyspace: &Keyspace) -> KeyPage {
-        let mut stored =
-            keyspace.iter_prefix(Database::new(self.prefix.0).unwrap_or_default(), &self.prefix.1, &self.from);
+        let mut stored = keyspace.iter_prefix(Database::new(self.db).unwrap_or_default(), &self.prefix, &self.from);
         let keys = stored.by_ref().take(self.count_max as usize);
         let keys = keys.map(|it| (Bytes::copy_from_slice(it.key()), it.exists_at(keyspace.now()).then(|| it.kind())));
         KeyPage { keys: keys.collect(), next: stored.next().map(|it| Bytes::copy_from_slice(it.key())) }
@@ -403,8 +416,8 @@ impl ShardTotals {
     }
 }
 
-// Logs hold these two.
-layout!(enum StagedWrite, "staged write" {
+// Logs hold the next two layouts.
+layout!(enum PartWrite, "write of a part" {
     1 => Request(request: RequestCodec),
     2 => Store { key, value, operation },
     3 => DeleteEphemeral(key),
@@ -414,7 +427,7 @@ layout!(enum StagedWrite, "staged write" {
 });
 layout!(struct ExpiringValue { deadline, content: ContentCodec });
 
-layout!(enum StageRequest, "request to a stage" {
+layout!(enum WorkspaceRequest, "request to a workspace" {
     1 => Run { savepoint, reply_bytes_max, writes: LIST32 },
     2 => RollBack { savepoint },
     3 => Fetch { bytes_max, keys: LIST32 },
@@ -424,7 +437,7 @@ layout!(enum StageRequest, "request to a stage" {
     7 => FindRecord(request),
     8 => Ownerships(keys: LIST32),
 });
-layout!(enum StageReply, "reply of a stage" {
+layout!(enum WorkspaceReply, "reply of a workspace" {
     1 => Ran(outcomes: LIST32),
     2 => RolledBack,
     3 => Fetched(values: LIST32),
@@ -437,12 +450,13 @@ layout!(enum StageReply, "reply of a stage" {
     10 => Ownerships(ownerships: LIST32),
 });
 layout!(struct KeyOwnership { revision, owner });
-layout!(enum StagedOutcome, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });
+layout!(enum PartWriteResult, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });
 layout!(struct WriteEffect { revision, growth_bytes, grown_key_bytes, steps });
-layout!(struct KeyRange { prefix, from, count_max });
+layout!(struct KeyRange { db, prefix, from, count_max });
 layout!(struct KeyPage { keys, next });
 layout!(struct ShardTotals { dbs, bytes });
 
+/// Encodes a write request as the log command that holds it.
 struct RequestCodec;
 
 impl CustomFieldCodec<WriteRequest> for RequestCodec {
@@ -461,12 +475,12 @@ impl CustomFieldCodec<WriteRequest> for RequestCodec {
 /// Refuses an owned write within another, whose depth nothing would bound.
 struct OwnedWriteCodec;
 
-impl CustomFieldCodec<Box<StagedWrite>> for OwnedWriteCodec {
-    fn put(&self, write: &Box<StagedWrite>, out: &mut impl ByteSink) {
+impl CustomFieldCodec<Box<PartWrite>> for OwnedWriteCodec {
+    fn put(&self, write: &Box<PartWrite>, out: &mut impl ByteSink) {
         write.put(out);
     }
 
-    fn get(&self, input: &mut impl ByteSource) -> Result<Box<StagedWrite>, DecodeError> {
+    fn get(&self, input: &mut impl ByteSource) -> Result<Box<PartWrite>, DecodeError> {
         match input.remaining_bytes().first() {
             Some(&tag @ 5) => Err(DecodeError::UnknownTag { what: "owned write", tag }),
             Some(_) | None => input.read(),
@@ -474,7 +488,7 @@ impl CustomFieldCodec<Box<StagedWrite>> for OwnedWriteCodec {
     }
 }
 
-/// A type, then a string, or a count and items as in snapshots.
+/// Encodes a key's content: its type, then a string, or a count and items as in snapshots.
 struct ContentCodec;
 
 impl CustomFieldCodec<KeyContent> for ContentCodec {

@@ -1,0 +1,146 @@
+//! The workspaces that a shard's leader keeps for the coordinator, each with the [hold](super::write::hold) under which
+//! it was copied. [`steadfast_state::commands::cross_shard`] has the glossary.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use steadfast_codec::layout;
+use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, Revision};
+use steadfast_state::commands::cross_shard::workspace::Workspace;
+use steadfast_state::machine::ShardStateMachine;
+use tokio::time::{Instant, timeout};
+
+use super::Shard;
+use super::write::hold::Hold;
+use crate::sys::runtime;
+
+/// How long a workspace is kept after its last use.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a coordinator waits for its own replica, before it uses the leader's workspace.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// The coordinator's request that a shard's leader pause its writes and open a workspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HoldOptions {
+    /// The term of shard 0 in which the coordinator leads.
+    pub(crate) coordinator: LeaderTerm,
+    /// The release by whose rules the workspace runs writes.
+    pub(crate) release: ReleaseVersion,
+    /// The time after which the leader resumes its writes in any case.
+    pub(crate) hold_time: Duration,
+}
+
+/// A leader's word to the coordinator that it has paused its shard's writes, and at which state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HoldGrant {
+    /// Names the hold and its workspace in the coordinator's later requests.
+    pub(crate) token: u64,
+    /// The shard's last entry.
+    pub(crate) position: LogPosition,
+    pub(crate) revision: Revision,
+    /// The shard's time, which the entry that ends the hold will carry.
+    pub(crate) time: LogTime,
+}
+
+layout!(struct HoldOptions { coordinator, release, hold_time: steadfast_codec::MILLIS32 });
+layout!(struct HoldGrant { token, position, revision, time });
+
+/// The copies of its shard that a leader keeps for the coordinator, by the tokens of their holds.
+#[derive(Debug, Default)]
+pub(super) struct OpenWorkspaces {
+    held: Mutex<BTreeMap<u64, HeldWorkspace>>,
+    /// The states that backups are about to fetch, each with the time at which it was kept.
+    kept: Mutex<BTreeMap<u64, (ShardStateMachine, Instant)>>,
+}
+
+/// A workspace at a shard's leader, with the hold that keeps the shard equal to what was copied.
+#[derive(Debug)]
+struct HeldWorkspace {
+    coordinator: LeaderTerm,
+    hold: Hold,
+    workspace: Workspace,
+    /// Whether requests have run on the workspace, which may then own much memory that the shard does not share.
+    has_run: bool,
+    used_at: Instant,
+}
+
+impl Shard {
+    /// Holds the shard, and opens a workspace of it. `None`: this replica does not lead, or stayed busy.
+    pub(crate) async fn hold_with_workspace(&self, options: HoldOptions, deadline: Instant) -> Option<HoldGrant> {
+        let (hold, content) = self.hold(options.hold_time, deadline).await?;
+        let (token, revision) = (runtime::task_rng().random(), content.state.revision());
+        let grant = HoldGrant { token, position: hold.position, revision, time: hold.time };
+        self.inner.network.announce_commit_to(options.coordinator.leader.node(), hold.position.index);
+        let workspace = content.state.workspace(hold.time, options.release);
+        let held = HeldWorkspace {
+            coordinator: options.coordinator,
+            hold,
+            workspace,
+            has_run: false,
+            used_at: Instant::now(),
+        };
+        self.inner.workspaces.held.lock().insert(token, held);
+        Some(grant)
+    }
+
+    /// Returns a workspace like the leader's, from the replica here. `None`: this replica is at another entry.
+    pub(crate) async fn copy_workspace(&self, grant: HoldGrant, release: ReleaseVersion) -> Option<Workspace> {
+        let mut progress = self.watch_progress();
+        let reached = progress.wait_for(|it| it.position.is_some_and(|it| grant.position.index <= it.index));
+        timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
+        let content = self.read_applied_state();
+        (content.position == Some(grant.position)).then(|| content.state.workspace(grant.time, release))
+    }
+
+    /// Answers a request to a workspace, off the runtime. `None`: the workspace is gone.
+    pub(crate) async fn execute_in_workspace(&self, token: u64, request: Bytes) -> Option<Bytes> {
+        let mut held = self.inner.workspaces.held.lock().remove(&token)?;
+        let run = move || {
+            let reply = held.workspace.handle_encoded(request).map_err(io::Error::other)?;
+            Ok::<_, io::Error>((held, reply))
+        };
+        let ran = self.inner.replica.blocking_thread().run(run).await;
+        let (held, reply) = ran.inspect_err(|error| tracing::error!(%error, "a workspace has failed")).ok()?;
+        self.inner
+            .workspaces
+            .held
+            .lock()
+            .insert(token, HeldWorkspace { has_run: true, used_at: Instant::now(), ..held });
+        Some(reply)
+    }
+
+    /// Drops a workspace, and returns its hold unless the hold has lapsed.
+    pub(crate) fn close_workspace(&self, token: u64) -> Option<Hold> {
+        let HeldWorkspace { hold, workspace, has_run, .. } = self.inner.workspaces.held.lock().remove(&token)?;
+        if has_run || !hold.is_intact() {
+            self.inner.replica.blocking_thread().drop_in_background(workspace);
+        }
+        Some(hold).filter(Hold::is_intact)
+    }
+
+    /// Like [`Self::close_workspace`], and keeps the state that was held for [`Self::take_kept_state`].
+    pub(crate) fn keep_state_and_close_workspace(&self, token: u64) -> Option<Hold> {
+        let (hold, content) = (self.close_workspace(token)?, self.read_applied_state());
+        (content.position == Some(hold.position) && content.state.prepared_part().is_none()).then(|| {
+            self.inner.workspaces.kept.lock().insert(token, (content.state.clone(), Instant::now()));
+            hold
+        })
+    }
+
+    pub(crate) fn take_kept_state(&self, token: u64) -> Option<ShardStateMachine> {
+        self.inner.workspaces.kept.lock().remove(&token).map(|(state, _)| state)
+    }
+
+    /// Drops the workspaces that are idle, or whose coordinators led shard 0 before `term`.
+    pub(crate) fn close_abandoned_workspaces(&self, term: LeaderTerm) {
+        let is_abandoned = |it: &HeldWorkspace| it.coordinator < term || IDLE_TIME_MAX < it.used_at.elapsed();
+        let tokens: Vec<_> =
+            self.inner.workspaces.held.lock().iter().filter(|(_, it)| is_abandoned(it)).map(|it| *it.0).collect();
+        tokens.into_iter().for_each(|token| drop(self.close_workspace(token)));
+        self.inner.workspaces.kept.lock().retain(|_, (_, kept_at)| kept_at.elapsed() <= IDLE_TIME_MAX);
+    }
+}

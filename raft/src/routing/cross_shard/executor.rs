@@ -1,0 +1,238 @@
+//! Runs a batch on workspaces, on a worker thread. A shard is held when the batch first needs it. The shard's workspace
+//! is copied from the replica here, or else stays at the shard's leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use steadfast_codec::limits;
+use steadfast_codec::types::{LeaderTerm, LogTime, ShardId, Slot};
+use steadfast_state::commands::cross_shard::keyspace::{
+    CrossShardKeyspace, Interruption, ParticipantClient, RunError, WorkspaceHandle,
+};
+use steadfast_state::commands::key::cursors::ShardScanCursors;
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::WriteRequest;
+use tokio::time::Instant;
+
+use super::participant::{ParticipantReply, ParticipantStep};
+use crate::node::context::RoutingTable;
+use crate::node::elapsed_ms;
+use crate::replica::Shard;
+use crate::replica::workspaces::{HoldGrant, HoldOptions};
+use crate::replica::write::scripts::script_runner;
+use crate::routing::RequestRouter;
+use crate::sys::job::{Job, JobCaller, JobEvent};
+
+/// How long a shard may take to grant a hold, or to validate one: about a failover.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a release that nothing depends on. The hold lapses anyway.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
+/// A batch takes no more requests after this much CPU time.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(20);
+/// A batch takes no more requests after this many round trips to workspaces on other nodes.
+const BATCH_ROUND_TRIPS_MAX: usize = 256;
+
+/// Runs one batch for the coordinator, and keeps the holds that the batch has taken on its shards.
+pub(super) struct BatchExecutor<'a> {
+    router: &'a RequestRouter,
+    pub(super) options: HoldOptions,
+    began: Instant,
+    /// Until when workspaces on other nodes are asked.
+    deadline: Instant,
+    pub(super) held: BTreeMap<ShardId, HoldGrant>,
+}
+
+/// A batch that has run on workspaces, and is not committed yet.
+pub(super) struct ExecutedBatch {
+    /// The results of the requests that the batch had room for: the first ones, and at least one.
+    pub(super) results: Vec<ExecutedRequest>,
+    /// What the requests have read and written on each shard.
+    pub(super) shards: CrossShardKeyspace,
+}
+
+/// A request that has run on workspaces. Its result counts only if its batch is committed.
+pub(super) struct ExecutedRequest {
+    pub(super) result: Result<WriteResult, RunError>,
+    pub(super) has_written: bool,
+}
+
+impl ExecutedRequest {
+    pub(super) fn has_lost_workspace(&self) -> bool {
+        self.result == Err(RunError::Interrupted(Interruption::WorkspaceLost))
+    }
+}
+
+/// A shard that a batch has paused, and the copy of it on which the batch runs.
+struct HeldShard {
+    grant: HoldGrant,
+    workspace: WorkspaceHandle,
+}
+
+/// What the worker thread that runs a batch asks of the async runtime, which alone can reach other nodes.
+enum WorkerRequest {
+    /// Holds a shard, and opens its workspace.
+    Open(ShardId),
+    /// Sends an encoded request to a shard's workspace on another node.
+    Send(ShardId, Bytes),
+}
+
+/// The runtime's answer to a [`WorkerRequest`].
+enum WorkerReply {
+    Opened(Box<Result<WorkspaceHandle, Interruption>>),
+    /// The workspace's encoded reply. `None`: the workspace is lost.
+    Sent(Option<Bytes>),
+}
+
+/// Reaches a batch's shards from the worker thread, by asking the runtime and blocking for its answer.
+struct WorkerClient {
+    table: Arc<RoutingTable>,
+    /// The workspaces of the shards that the requests name, which were held in parallel before the batch began.
+    opened: BTreeMap<ShardId, Result<WorkspaceHandle, Interruption>>,
+    caller: JobCaller<WorkerRequest, WorkerReply, ExecutedBatch>,
+}
+
+impl ParticipantClient for WorkerClient {
+    fn owner_of(&self, slot: Slot) -> ShardId {
+        self.table.shard_for_slot(slot).expect("a leader of shard 0 has the map")
+    }
+
+    fn open(&mut self, shard: ShardId) -> Result<WorkspaceHandle, Interruption> {
+        self.opened.remove(&shard).unwrap_or_else(|| match self.caller.ask(WorkerRequest::Open(shard)) {
+            Some(WorkerReply::Opened(opened)) => *opened,
+            Some(WorkerReply::Sent(_)) | None => Err(Interruption::WorkspaceLost),
+        })
+    }
+
+    fn send(&mut self, shard: ShardId, request: Bytes) -> Result<Bytes, Interruption> {
+        match self.caller.ask(WorkerRequest::Send(shard, request)) {
+            Some(WorkerReply::Sent(Some(reply))) => Ok(reply),
+            Some(WorkerReply::Sent(None) | WorkerReply::Opened(_)) | None => Err(Interruption::WorkspaceLost),
+        }
+    }
+}
+
+impl<'a> BatchExecutor<'a> {
+    pub(super) fn new(router: &'a RequestRouter, term: LeaderTerm, hold_time: Duration, deadline: Instant) -> Self {
+        let release = router.ctx.routing_table().cluster_map().release();
+        Self {
+            router,
+            options: HoldOptions { coordinator: term, release, hold_time },
+            began: Instant::now(),
+            deadline,
+            held: BTreeMap::new(),
+        }
+    }
+
+    /// Runs requests one after another, until the batch is large enough. `None`: the coordinator lacks the cluster
+    /// map or the time, or the worker has failed.
+    pub(super) async fn execute(&mut self, meta: &Shard, requests: Vec<Arc<WriteRequest>>) -> Option<ExecutedBatch> {
+        let RequestRouter { ctx, replicas, coordinator, .. } = self.router;
+        let (table, shards) = (ctx.routing_table(), replicas.all_data_shard_ids_in_cluster().ok()?);
+        let keys = requests.iter().flat_map(|request| request.keys());
+        let mut named: BTreeSet<_> = keys.filter_map(|key| table.shard_for_slot(Slot::for_key_bytes(key))).collect();
+        if requests.iter().any(|request| request.slot().is_none()) {
+            named.extend(&shards);
+        }
+        let held = join_all(named.iter().map(|shard| self.hold(*shard))).await;
+        let opened = named.into_iter().zip(held).map(|(shard, held)| (shard, self.keep_grant(shard, held))).collect();
+        let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
+        let (release, now) = (self.options.release, meta.time().current_log_time()?);
+        let mut job = Job::start(ctx.io.disk.io_thread_mode(), move |caller| {
+            let client = Box::new(WorkerClient { table, opened, caller });
+            run_requests(CrossShardKeyspace::new(client, cursors.into(), release, now), &requests)
+        });
+        loop {
+            let answer = match job.next_event().await? {
+                JobEvent::Done(ran) => return Some(ran),
+                JobEvent::Asked(WorkerRequest::Open(shard)) => {
+                    let held = self.hold(shard).await;
+                    WorkerReply::Opened(self.keep_grant(shard, held).into())
+                }
+                JobEvent::Asked(WorkerRequest::Send(shard, request)) => {
+                    coordinator.stats.remote_calls.inc();
+                    WorkerReply::Sent(self.execute_in_workspace(shard, request).await)
+                }
+            };
+            job.answer(answer);
+        }
+    }
+
+    async fn hold(&self, shard: ShardId) -> Option<HeldShard> {
+        let coordinator = &self.router.coordinator;
+        if coordinator.unavailable_shards().contains(&shard) {
+            return None;
+        }
+        let (asked_ms, deadline) = (elapsed_ms(self.began), Instant::now() + HOLD_TIMEOUT);
+        let reply = self.router.ask_participant(shard, ParticipantStep::Hold(self.options), deadline).await;
+        let Ok(ParticipantReply::Held(grant)) = reply else {
+            coordinator.unavailable_shards().insert(shard);
+            return None;
+        };
+        let earlier_by = |ms| LogTime(grant.time.0.saturating_sub(ms));
+        let time_at_start = earlier_by(elapsed_ms(self.began))..=earlier_by(asked_ms);
+        let local = match self.router.replicas.get(shard) {
+            Some(here) => here.copy_workspace(grant, self.options.release).await,
+            None => None,
+        };
+        let workspace = WorkspaceHandle { revision: grant.revision, time: grant.time, time_at_start, local };
+        Some(HeldShard { grant, workspace })
+    }
+
+    fn keep_grant(&mut self, shard: ShardId, held: Option<HeldShard>) -> Result<WorkspaceHandle, Interruption> {
+        let HeldShard { grant, workspace } = held.ok_or(Interruption::Unavailable(shard))?;
+        self.held.insert(shard, grant);
+        Ok(workspace)
+    }
+
+    async fn execute_in_workspace(&self, shard: ShardId, request: Bytes) -> Option<Bytes> {
+        if self.deadline <= Instant::now() {
+            return None;
+        }
+        let step = ParticipantStep::Execute { token: self.held.get(&shard)?.token, request };
+        match self.router.ask_participant(shard, step, self.deadline).await {
+            Ok(ParticipantReply::Executed(reply)) => Some(reply),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Ends the holds that are left, so that the shards resume their writes.
+    pub(super) async fn release(self) {
+        self.end_holds(false, RELEASE_TIMEOUT).await;
+    }
+
+    /// Ends the holds of a batch that wrote nothing. Returns whether there was an instant at which every shard equalled
+    /// its workspace, so that the batch's replies may be given.
+    pub(super) async fn validate(self) -> bool {
+        self.end_holds(true, HOLD_TIMEOUT).await
+    }
+
+    async fn end_holds(self, validates: bool, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
+        let release = |(shard, grant): (ShardId, HoldGrant)| {
+            self.router.ask_participant(shard, ParticipantStep::Release { token: grant.token, validates }, deadline)
+        };
+        join_all(self.held.into_iter().map(release)).await.iter().all(|reply| *reply == Ok(ParticipantReply::Accepted))
+    }
+}
+
+fn run_requests(mut shards: CrossShardKeyspace, requests: &[Arc<WriteRequest>]) -> ExecutedBatch {
+    let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(BATCH_TIME_MAX);
+    let (mut results, mut reply_bytes) = (Vec::with_capacity(requests.len()), 0);
+    for request in requests {
+        let before = shards.written_bytes();
+        let result = shards.run_request(request, &mut script_runner());
+        reply_bytes += result.as_ref().map_or(0, WriteResult::approx_bytes);
+        let executed = ExecutedRequest { result, has_written: before < shards.written_bytes() };
+        let is_lost = executed.has_lost_workspace();
+        results.push(executed);
+        // So that most parts fit into one entry, and so do the replies.
+        let is_full = limits::PIECE_BYTES < shards.written_bytes().max(reply_bytes);
+        if is_lost || is_full || BATCH_ROUND_TRIPS_MAX < shards.round_trips() || budget.is_exhausted() {
+            break;
+        }
+    }
+    ExecutedBatch { results, shards }
+}
