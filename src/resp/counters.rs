@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_raft::latency::LatencyHistogram;
-use steadfast_state::commands::{CommandSpec, OPERATIONS};
+use steadfast_state::commands::{CommandSpec, KeySplit, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 
@@ -151,7 +151,7 @@ impl CommandCounters {
             }
             _ if call.is_write() => {}
             RedisReply::Nil | RedisReply::NilList => self.misses += 1,
-            RedisReply::List(list) if CommandSpec::by_number(call.operation).is_some_and(|it| it.name == "MGET") => {
+            RedisReply::List(list) if call.key_split() == Some(KeySplit::Values) => {
                 list.iter().for_each(|output| self.count_hits_and_misses(call, output));
             }
             RedisReply::List(list) | RedisReply::Set(list) if list.is_empty() => self.misses += 1,

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Slot};
-use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
+use steadfast_state::commands::{CommandSpec, KeySplit};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 
@@ -36,11 +36,15 @@ pub(super) fn split_by_slot(
     (number, operation): (u16, &CommandSpec),
     args: &[Bytes],
 ) -> Result<Option<CrossSlotSplitCommand>, Failure> {
-    let step = match operation.name {
-        "MGET" | "DEL" | "UNLINK" | "EXISTS" | "TOUCH" => 1,
-        "MSET" if args.len().is_multiple_of(2) => 2,
-        _ => return Ok(None),
+    let (Some(split @ (KeySplit::Values | KeySplit::Sum)), step) =
+        (operation.keys.split, usize::from(operation.keys.step))
+    else {
+        return Ok(None);
     };
+    if !args.len().is_multiple_of(step) {
+        return Ok(None);
+    }
+    let (reads_values, writes_values) = (split == KeySplit::Values, 1 < step);
     let slots = args.iter().step_by(step).map(|key| Slot::for_key_bytes(key));
     let first = slots.clone().next();
     let is_apart = slots.clone().skip(1).any(|slot| Some(slot) != first);
@@ -51,7 +55,7 @@ pub(super) fn split_by_slot(
     // Callers of `MSET` count on all or nothing wherever that is possible.
     let is_long = limits::CALL_ARGS_MAX < args.len()
         && port.node.commands().request_limits().command_args_max < args.len()
-        && operation.name != "MSET";
+        && !writes_values;
     let is_whole =
         || port.node.commands().has_one_shard() || port.node.commands().allows_cross_slot() && !port.splits_multi_key;
     if !is_long && (!is_apart || is_whole()) {
@@ -69,7 +73,7 @@ pub(super) fn split_by_slot(
         match calls.collect::<Result<_, _>>().and_then(|it| check_calls_fit(it, request_limits.request_bytes_max)) {
             Ok(calls) => parts.push(calls),
             // Torn values would be a wrong result. Programs that clear or count keys in bulk would rather go on.
-            Err(why) if matches!(operation.name, "MGET" | "MSET") => return Err(why),
+            Err(why) if reads_values || writes_values => return Err(why),
             Err(_) => {
                 for keys in keys.chunks(limits::BATCH_ITEMS_MAX) {
                     parts.push(vec![call(keys)?]);
@@ -77,10 +81,12 @@ pub(super) fn split_by_slot(
             }
         }
     }
-    let merge = match operation.name {
-        "MGET" => CrossSlotReplyMerge::Values(keys.into_iter().map(|(_, at)| at).collect()),
-        _ if operation.is_write() => CrossSlotReplyMerge::Writes,
-        _ => CrossSlotReplyMerge::Counts,
+    let merge = if reads_values {
+        CrossSlotReplyMerge::Values(keys.into_iter().map(|(_, at)| at).collect())
+    } else if operation.is_write() {
+        CrossSlotReplyMerge::Writes
+    } else {
+        CrossSlotReplyMerge::Counts
     };
     Ok(Some(CrossSlotSplitCommand { parts, merge }))
 }

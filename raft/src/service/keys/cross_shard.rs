@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{Encode, limits};
+use steadfast_state::commands::KeySplit;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::key::exists::KEYVERSION;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -115,11 +116,10 @@ impl Keys<'_> {
         let on_first_shard = &calls[..on_first_shard.count()];
         let Some(split) = SplitReads::new(calls, &owner_of) else { return Ok(None) };
         let attempts = if on_first_shard.is_empty() { READ_ATTEMPTS_MAX } else { 1 };
+        let lists_values = calls[0].key_split() == Some(KeySplit::Values);
         match self.read_split(split, attempts, consistency, deadline).await? {
             // Of the replies of several shards, only the values of an `MGET` can be streamed.
-            Some(read) if first_shard.is_none() && read.body[0].needs_paged_read() && calls[0].name() != "MGET" => {
-                Ok(None)
-            }
+            Some(read) if first_shard.is_none() && read.body[0].needs_paged_read() && !lists_values => Ok(None),
             None if first_shard.is_some() => {
                 self.read_shard(on_first_shard.to_vec(), consistency, deadline).await.map(Some)
             }

@@ -342,11 +342,30 @@ pub struct KeySpec {
     pub has_sort_options: bool,
     /// Whether they follow `STREAMS`, as half of the remaining arguments.
     pub after_streams: bool,
+    /// How the operation may be split among the shards of its keys. `None`: it needs its keys together.
+    pub split: Option<KeySplit>,
+}
+
+/// How an operation that works key by key makes its reply from those of its parts, each of which has some of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeySplit {
+    /// The reply lists a value for each key, as that of `MGET` does.
+    Values,
+    /// Every part takes effect, and counts are added, as for `DEL`.
+    Sum,
+    /// If one part replies 0, no part takes effect, as for `MSETNX`.
+    AllOrNothing,
+    /// The keys are tried in order until one gives a reply, as for `BLPOP`.
+    FirstFound,
 }
 
 impl KeySpec {
     const fn range(first: u8, last: i8, step: u8) -> Self {
-        Self { first, last, step, numkeys_at: 0, has_sort_options: false, after_streams: false }
+        Self { first, last, step, numkeys_at: 0, has_sort_options: false, after_streams: false, split: None }
+    }
+
+    const fn split(self, split: KeySplit) -> Self {
+        Self { split: Some(split), ..self }
     }
 
     pub const NONE: Self = Self::range(0, 0, 0);

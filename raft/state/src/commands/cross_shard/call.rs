@@ -20,7 +20,7 @@ use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
 use crate::commands::set::change::{SADD, SREM};
 use crate::commands::set::get::SCARD;
-use crate::commands::{CommandSpec, check_reply_size, run_call};
+use crate::commands::{CommandSpec, KeySplit, check_reply_size, run_call};
 use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
@@ -36,7 +36,7 @@ impl CrossShardKeyspace {
         }
         let savepoint = self.savepoint();
         let output = self.run_across(call, context).and_then(|it| check_reply_size(it, context.reply_bytes_max));
-        let is_refused = output == Ok(RedisReply::Integer(0)) && call.name().starts_with("MSET");
+        let is_refused = output == Ok(RedisReply::Integer(0)) && call.key_split() == Some(KeySplit::AllOrNothing);
         if output.is_err() || is_refused {
             self.roll_back_to(savepoint);
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use steadfast_codec::types::ShardId;
 
 use crate::commands::stream::read::XreadArgPositions;
-use crate::commands::{CommandSpec, KeySpec};
+use crate::commands::{CommandSpec, KeySpec, KeySplit};
 use crate::entry::call::{RedisCall, RedisReply};
 
 /// How the reply of a call that was split by shard is put together from the replies of its parts.
@@ -32,6 +32,11 @@ impl RedisCall {
         (shards.all(|shard| shard == first) && !self.has_patterns_across_slots()).then_some(first)
     }
 
+    /// Returns how the call may be split among the shards of its keys, if it works key by key.
+    pub fn key_split(&self) -> Option<KeySplit> {
+        CommandSpec::by_number(self.operation)?.keys.split
+    }
+
     /// Splits a valid call into a call for each shard. `None`: the operation needs its keys together.
     pub fn split(&self, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<(Vec<(ShardId, Self)>, ReplyMerge)> {
         let (operation, args) = (CommandSpec::by_number(self.operation)?, &self.args[..]);
@@ -49,14 +54,11 @@ impl RedisCall {
             let count = [(items.len() / step).to_string().into()];
             part(&items[0], &[&args[..first.saturating_sub(1)], &count[..first.min(1)], items, options])
         };
-        let merge = match operation.name {
-            "BLPOP" | "BRPOP" | "BLMPOP" | "LMPOP" | "BZPOPMIN" | "BZPOPMAX" | "BZMPOP" | "ZMPOP" => {
-                return Some((items.chunks(1).map(with_items).collect(), ReplyMerge::FirstFound));
-            }
-            "MGET" => None,
-            "DEL" | "UNLINK" | "EXISTS" | "TOUCH" | "MSET" => Some(ReplyMerge::Sum),
-            "MSETNX" | "MSETEX" => Some(ReplyMerge::AllOrNothing),
-            _ => return None,
+        let merge = match operation.keys.split? {
+            KeySplit::FirstFound => return Some((items.chunks(1).map(with_items).collect(), ReplyMerge::FirstFound)),
+            KeySplit::Values => None,
+            KeySplit::Sum => Some(ReplyMerge::Sum),
+            KeySplit::AllOrNothing => Some(ReplyMerge::AllOrNothing),
         };
         let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
         for (position, item) in items.chunks(step).enumerate() {
@@ -108,5 +110,26 @@ impl ReplyMerge {
             }
             (_, merged) => merged,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::OPERATIONS;
+
+    /// A spec that is derived from another inherits its split, which may be wrong for it.
+    #[test]
+    fn only_operations_that_work_key_by_key_are_split() {
+        let names = |split| {
+            let mut names: Vec<_> =
+                OPERATIONS.iter().filter(|it| it.keys.split == Some(split)).map(|it| it.name).collect();
+            names.sort_unstable();
+            names.join(" ")
+        };
+        assert_eq!(names(KeySplit::Values), "MGET");
+        assert_eq!(names(KeySplit::Sum), "DEL EXISTS MSET TOUCH UNLINK");
+        assert_eq!(names(KeySplit::AllOrNothing), "MSETEX MSETNX");
+        assert_eq!(names(KeySplit::FirstFound), "BLMPOP BLPOP BRPOP BZMPOP BZPOPMAX BZPOPMIN LMPOP ZMPOP");
     }
 }

@@ -5,7 +5,7 @@ use steadfast_codec::types::ReleaseVersion;
 
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, check_reply_size};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, check_reply_size};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
 
@@ -48,7 +48,7 @@ pub(crate) const DEL: CommandSpec = CommandSpec {
     synopsis: "key [key ...]",
     summary: "Deletes keys and returns the number deleted.",
     category: AclCategory::Keyspace,
-    keys: KeySpec::ALL,
+    keys: KeySpec::ALL.split(KeySplit::Sum),
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let keys = args.remaining_keys()?;

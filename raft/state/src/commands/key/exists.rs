@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::commands::cost::CommandCost;
 use crate::commands::hash::HashReadView;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit};
 use crate::entry::call::RedisReply;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
@@ -15,7 +15,7 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
     synopsis: "key [key ...]",
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
     category: AclCategory::Keyspace,
-    keys: KeySpec::ALL,
+    keys: KeySpec::ALL.split(KeySplit::Sum),
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
@@ -30,6 +30,7 @@ pub(crate) const EXISTS: CommandSpec = CommandSpec {
 pub const KEYVERSION: CommandSpec = CommandSpec {
     name: "KEYVERSION",
     summary: "Returns a number that changes whenever one of the keys does, even if it comes and goes.",
+    keys: KeySpec::ALL,
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;
         args.read(|view| {

@@ -5,7 +5,7 @@ use steadfast_codec::types::Key;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -35,7 +35,7 @@ pub(crate) const LMPOP: CommandSpec = CommandSpec {
     synopsis: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
     category: AclCategory::List,
-    keys: KeySpec::COUNTED,
+    keys: KeySpec::COUNTED.split(KeySplit::FirstFound),
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(parse_lmpop),
 };
@@ -45,7 +45,7 @@ pub(crate) const BLPOP: CommandSpec = CommandSpec {
     synopsis: "key [key ...] timeout",
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
     category: AclCategory::List,
-    keys: KeySpec::ALL_BUT_LAST,
+    keys: KeySpec::ALL_BUT_LAST.split(KeySplit::FirstFound),
     cost: CommandCost::ARGUMENTS,
     handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Left)),
 };
@@ -62,7 +62,7 @@ pub(crate) const BLMPOP: CommandSpec = CommandSpec {
     synopsis: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Blocking variant of LMPOP.",
     category: AclCategory::List,
-    keys: KeySpec::COUNTED_BY_SECOND,
+    keys: KeySpec::COUNTED_BY_SECOND.split(KeySplit::FirstFound),
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let timeout = args.next_bytes()?;

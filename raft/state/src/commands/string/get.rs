@@ -6,7 +6,7 @@ use steadfast_codec::limits;
 use super::resolve_range;
 use crate::commands::args::RedisArgParser;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, ReadCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
@@ -72,7 +72,7 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
     synopsis: "key [key ...]",
     summary: "Returns the values of multiple keys; nil if missing or not a string.",
     category: AclCategory::String,
-    keys: KeySpec::ALL,
+    keys: KeySpec::ALL.split(KeySplit::Values),
     cost: CommandCost::ARGUMENTS,
     handler: CommandHandler::Read(|args| {
         let keys = args.remaining_keys()?;

@@ -5,7 +5,7 @@ use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
 use super::delex::ValueCondition;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -81,7 +81,7 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
     synopsis: "key value [key value ...]",
     summary: "Atomically sets multiple keys.",
     category: AclCategory::String,
-    keys: KeySpec::PAIRS,
+    keys: KeySpec::PAIRS.split(KeySplit::Sum),
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
@@ -97,6 +97,7 @@ pub(crate) const MSET: CommandSpec = CommandSpec {
 pub(crate) const MSETNX: CommandSpec = CommandSpec {
     name: "MSETNX",
     summary: "Atomically sets multiple keys, only if none exists.",
+    keys: KeySpec::PAIRS.split(KeySplit::AllOrNothing),
     handler: CommandHandler::Write(|args| {
         let pairs = parse_key_value_pairs(args)?;
         args.write(|edit| {
@@ -116,7 +117,7 @@ pub(crate) const MSETEX: CommandSpec = CommandSpec {
     name: "MSETEX",
     synopsis: "numkeys key value [key value ...] [NX|XX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
     summary: "Atomically sets multiple keys and their expiry: with NX only if none exists, with XX only if all do. Returns whether they were set.",
-    keys: KeySpec::COUNTED_PAIRS,
+    keys: KeySpec::COUNTED_PAIRS.split(KeySplit::AllOrNothing),
     handler: CommandHandler::Write(|args| {
         let count = parse_integer(args.next_bytes()?).and_then(|count| usize::try_from(count).ok());
         let count = count

@@ -7,7 +7,7 @@ use steadfast_codec::types::Key;
 use super::members_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout};
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
@@ -36,7 +36,7 @@ pub(crate) const ZMPOP: CommandSpec = CommandSpec {
     synopsis: "numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
     category: AclCategory::SortedSet,
-    keys: KeySpec::COUNTED,
+    keys: KeySpec::COUNTED.split(KeySplit::FirstFound),
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(parse_zmpop),
 };
@@ -46,7 +46,7 @@ pub(crate) const BZPOPMIN: CommandSpec = CommandSpec {
     synopsis: "key [key ...] timeout",
     summary: "Like BZPOPMAX, for the lowest score.",
     category: AclCategory::SortedSet,
-    keys: KeySpec::ALL_BUT_LAST,
+    keys: KeySpec::ALL_BUT_LAST.split(KeySplit::FirstFound),
     cost: CommandCost::ARGUMENTS,
     handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Min)),
 };
@@ -63,7 +63,7 @@ pub(crate) const BZMPOP: CommandSpec = CommandSpec {
     synopsis: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Blocking variant of ZMPOP.",
     category: AclCategory::SortedSet,
-    keys: KeySpec::COUNTED_BY_SECOND,
+    keys: KeySpec::COUNTED_BY_SECOND.split(KeySplit::FirstFound),
     cost: CommandCost::KEYS,
     handler: CommandHandler::Write(|args| {
         let timeout = args.next_bytes()?;
