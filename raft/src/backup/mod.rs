@@ -22,7 +22,7 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::meta::ClusterMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) mod cursor;
+pub(crate) mod compressor;
 #[cfg(test)]
 mod tests;
 

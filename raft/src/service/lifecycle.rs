@@ -16,7 +16,7 @@ use super::commands::scripts::ScriptCache;
 use super::events::pubsub::PubSubBroker;
 use super::events::watch::ChangeFeed;
 use super::keys::large_replies::LargeReplyTurns;
-use super::keys::views::CollectionViewStore;
+use super::keys::views::ViewStore;
 use super::{Node, NodeInner, dispatch, settings};
 use crate::cluster::bootstrap::ClusterBootstrapper;
 use crate::cluster::membership::{LocalMembershipReconciler, peers};
@@ -190,7 +190,7 @@ impl NodeInner {
             feed,
             scripts: ScriptCache::default(),
             crossing_scripts: Default::default(),
-            views: CollectionViewStore::new(ctx(), replicas()),
+            views: ViewStore::new(ctx(), replicas()),
             large_replies: LargeReplyTurns::default(),
             probe: Default::default(),
             sessions_transfer_term: Default::default(),

@@ -41,7 +41,7 @@ use self::events::pubsub::PubSubBroker;
 use self::events::watch::ChangeFeed;
 use self::keys::large_replies::LargeReplyTurns;
 use self::keys::script_reads::ScriptReadsListener;
-use self::keys::views::CollectionViewStore;
+use self::keys::views::ViewStore;
 use self::lifecycle::WalWriterHandle;
 use self::modifiers::WriteModifiers;
 use self::status::inspect::InspectionHandler;
@@ -82,7 +82,7 @@ pub(crate) struct NodeInner {
     pub(crate) channels: PubSubBroker,
     pub(crate) scripts: ScriptCache,
     pub(crate) crossing_scripts: CrossingScripts,
-    pub(crate) views: CollectionViewStore,
+    pub(crate) views: ViewStore,
     pub(crate) large_replies: LargeReplyTurns,
     pub(crate) probe: Probe,
     /// The number of the term that follows the last transfer of leadership in the shard of the sessions.

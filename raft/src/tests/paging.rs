@@ -11,7 +11,7 @@ use steadfast_state::failure::FailureKind;
 use super::*;
 use crate::node::api::KeyScanRangeAndLimits;
 use crate::service::keys::cursors::ScanCursorError;
-use crate::service::keys::views::{CollectionSnapshotHandle, CollectionViewError};
+use crate::service::keys::views::{CollectionView, ViewError};
 
 fn test_deadline() -> Instant {
     Instant::now() + PATIENCE
@@ -186,7 +186,7 @@ async fn push_list_items(host: &SimHost) -> Vec<Bytes> {
     items
 }
 
-async fn open_view(host: &SimHost) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
+async fn open_view(host: &SimHost) -> Result<Option<CollectionView>, ViewError> {
     let key = Key::try_from(QUEUE).unwrap();
     let read = host.node.keys().get(key.clone(), ReadConsistency::Linearizable, test_deadline()).await.unwrap();
     host.node.keys().open_collection_view(key, &read.header, test_deadline()).await
@@ -231,7 +231,7 @@ fn collection_view_is_kept_while_read_and_expires_when_idle() {
         }
         sleep(Duration::from_secs(130)).await;
         assert_eq!(open_view_count(&hosts), 0);
-        assert!(matches!(open.next_page(test_deadline()).await, Err(CollectionViewError::Unavailable(_))));
+        assert!(matches!(open.next_page(test_deadline()).await, Err(ViewError::Unavailable(_))));
     });
 }
 
@@ -243,7 +243,7 @@ fn open_collection_views_are_refused_beyond_a_memory_budget() {
         bootstrap_with_shards(&hosts, 1).await;
         push_list_items(&hosts[0]).await;
         let first = [open_view(&hosts[0]).await.unwrap(), open_view(&hosts[0]).await.unwrap()];
-        assert_eq!(open_view(&hosts[0]).await.unwrap_err(), CollectionViewError::Overloaded);
+        assert_eq!(open_view(&hosts[0]).await.unwrap_err(), ViewError::Overloaded);
         drop(first);
         assert!(open_view(&hosts[0]).await.unwrap().is_some());
     });

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Admin;
 use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use crate::node::api::RequestError;
-use crate::service::keys::views::{CollectionViewError, WholeShardView};
+use crate::service::keys::views::{BackupView, ViewError};
 
 /// For the views that are not being read yet.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ pub struct BackupStream {
     /// Blocks that come before any more content.
     due: VecDeque<BackupBlock>,
     /// The first is being read.
-    views: VecDeque<WholeShardView>,
+    views: VecDeque<BackupView>,
     kept_alive_at: Instant,
 }
 
@@ -43,7 +43,9 @@ impl Admin<'_> {
                 taken_at: cut.iter().map(|(_, grant)| grant.time).max().unwrap_or_default(),
                 shards: u32::try_from(cut.len()).expect("their number is bounded"),
             };
-            match try_join_all(cut.into_iter().map(|held| self.node.keys().open_shard_view(held))).await {
+            match try_join_all(cut.into_iter().map(|(shard, grant)| self.node.keys().open_shard_view(shard, grant)))
+                .await
+            {
                 Ok(views) => {
                     let first = views.first().map(|view| BackupBlock::Shard(view.summary));
                     let due = std::iter::once(BackupBlock::Header(header)).chain(limits).chain(first).collect();
@@ -66,9 +68,9 @@ impl Admin<'_> {
 
 impl BackupStream {
     /// Returns the next bytes of the file. `None`: it is complete.
-    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, CollectionViewError> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, ViewError> {
         if KEEP_ALIVE_INTERVAL < self.kept_alive_at.elapsed() {
-            try_join_all(self.views.iter().skip(1).map(WholeShardView::keep_alive)).await?;
+            try_join_all(self.views.iter().skip(1).map(BackupView::keep_alive)).await?;
             self.kept_alive_at = Instant::now();
         }
         let block = match (self.due.pop_front(), self.views.front_mut()) {

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Keys;
 use super::cross_shard::READ_ATTEMPTS_MAX;
-use super::views::{CollectionViewError, ReplyView};
+use super::views::{ReplyView, ShardQuery, ViewError};
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::read::paged::PagedQuery;
 
@@ -117,12 +117,14 @@ impl<'a> Keys<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<ReplyStream>, Failure> {
-        self.node.authorize(|rights| rights.check_call(&call)).map_err(CollectionViewError::from)?;
+        self.node.authorize(|rights| rights.check_call(&call)).map_err(ViewError::from)?;
         if self.node.commands().spans_shards(call.keys(), std::iter::once(&call)) {
             return Box::pin(self.stream_across_shards(call, consistency, deadline)).await;
         }
         let shard = self.shard_of_slot(call.slot().expect("a client's read concerns a key"))?;
-        let opened = self.open_reply_view((shard, PagedQuery::Call(call)), consistency, &[], deadline).await?;
+        let opened = self
+            .open_reply_view(ShardQuery { shard, query: PagedQuery::Call(call) }, consistency, &[], deadline)
+            .await?;
         if let Some(ReplyPart::Whole(RedisReply::Failed(why))) = opened.body.peek() {
             return Err(why.clone());
         }
@@ -145,7 +147,7 @@ impl<'a> Keys<'a> {
         let versions: Vec<_> = parts.into_iter().map(|(_, it)| RedisCall::of(&KEYVERSION, it.db, it.args)).collect();
         let read_versions = || async {
             let read = self.read_versions(&versions, consistency, deadline).await;
-            read.map_err(|error| CollectionViewError::Unavailable(error.to_string()))
+            read.map_err(|error| ViewError::Unavailable(error.to_string()))
         };
         for _ in 0..=READ_ATTEMPTS_MAX {
             let (mut before, items) =
@@ -158,7 +160,7 @@ impl<'a> Keys<'a> {
         }
         let mut calls = vec![mget];
         let logged = self.log_calls(&mut calls, deadline).await;
-        let logged = logged.map_err(|error| CollectionViewError::Unavailable(error.to_string()))?;
+        let logged = logged.map_err(|error| ViewError::Unavailable(error.to_string()))?;
         Ok(logged.map(|replies| {
             ReplyStream::new(Vec::new(), replies.into_iter().map(|it| ReplyStep::Part(ReplyPart::Whole(it))))
         }))
@@ -190,8 +192,9 @@ impl<'a> Keys<'a> {
         }
         steps.push(ReplyStep::Part(ReplyPart::End));
         let allowed = self.node.authorize(|rights| calls.iter().try_for_each(|(_, call)| rights.check_call(call)));
-        allowed.map_err(CollectionViewError::from)?;
-        let queries = calls.into_iter().map(|(shard, call)| (shard, PagedQuery::Call(call))).collect();
+        allowed.map_err(ViewError::from)?;
+        let queries =
+            calls.into_iter().map(|(shard, call)| ShardQuery { shard, query: PagedQuery::Call(call) }).collect();
         let (views, _) = self.open_lists(queries, consistency, deadline).await?;
         Ok(ReplyStream::new(views, steps))
     }
@@ -201,10 +204,9 @@ impl<'a> Keys<'a> {
     pub async fn stream_keys(self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
         let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
-        let shards =
-            self.all_or_locally_led_shards().map_err(|why| CollectionViewError::Unavailable(why.to_string()))?;
+        let shards = self.all_or_locally_led_shards().map_err(|why| ViewError::Unavailable(why.to_string()))?;
         let query = PagedQuery::Keys { db, prefixes, pattern };
-        let queries = shards.into_iter().map(|shard| (shard, query.clone())).collect();
+        let queries = shards.into_iter().map(|shard| ShardQuery { shard, query: query.clone() }).collect();
         let (views, lens) = self.open_lists(queries, ReadConsistency::Linearizable, deadline).await?;
         let begin = ReplyStep::Part(ReplyPart::Begin { shape: ReplyShape::List, len: lens.iter().sum() });
         let keys = lens.into_iter().enumerate().map(|(view, count)| ReplyStep::Copy { view, count });
@@ -214,12 +216,12 @@ impl<'a> Keys<'a> {
     /// Opens replies that are lists. Returns them at their first items, and their lengths.
     async fn open_lists(
         self,
-        queries: Vec<(ShardId, PagedQuery)>,
+        queries: Vec<ShardQuery>,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<(Vec<ReplyView>, Vec<u64>), Failure> {
         let turn = timeout_at(deadline, self.inner.large_replies.opening.lock()).await;
-        let _turn = turn.or(Err(CollectionViewError::Overloaded))?;
+        let _turn = turn.or(Err(ViewError::Overloaded))?;
         let (mut views, mut lens) = (Vec::new(), Vec::new());
         for query in queries {
             let mut view = self.open_reply_view(query, consistency, &views, deadline).await?.body;
@@ -233,9 +235,9 @@ impl<'a> Keys<'a> {
         Ok((views, lens))
     }
 
-    fn shard_of_slot(self, slot: Slot) -> Result<ShardId, CollectionViewError> {
+    fn shard_of_slot(self, slot: Slot) -> Result<ShardId, ViewError> {
         let shard = self.inner.ctx.routing_table().shard_for_slot(slot);
-        shard.ok_or_else(|| CollectionViewError::Unavailable(self.inner.replicas.no_map_refusal().to_string()))
+        shard.ok_or_else(|| ViewError::Unavailable(self.inner.replicas.no_map_refusal().to_string()))
     }
 }
 
@@ -245,7 +247,7 @@ impl ReplyStream {
     }
 
     /// Returns the next parts; none at the end. After an error the reply cannot be completed.
-    pub async fn next_page(&mut self) -> Result<Vec<ReplyPart>, CollectionViewError> {
+    pub async fn next_page(&mut self) -> Result<Vec<ReplyPart>, ViewError> {
         // A view on this node never waits.
         tokio::task::yield_now().await;
         let (mut page, mut bytes) = (Vec::new(), 0);

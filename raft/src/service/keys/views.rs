@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Keys;
 use crate::backup::BackedUpShard;
-use crate::backup::cursor::ShardContentCursor;
+use crate::backup::compressor::ShardCompressor;
 use crate::node::api::{
     Collection, CollectionItemPage, FreshnessGuarantee, ReadConsistency, ResponseHeader, ShardResponse, ValueType,
 };
@@ -53,7 +53,7 @@ use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRef
 use crate::transport::link::PeerResponseError;
 
 /// The type of the response depends on the request.
-pub(crate) const VIEW: PeerCall<CollectionViewRequest, RawBody> =
+pub(crate) const VIEW: PeerCall<ViewRequest, RawBody> =
     PeerCall::new(PeerRequestKind::View).since(ReleaseVersion::V0_3).request_version(1);
 
 const VIEWS_MAX: usize = 256;
@@ -61,23 +61,24 @@ const VIEWS_MAX: usize = 256;
 const VIEWS_MEMORY_DIVISOR: u64 = 4;
 /// How long a view is kept without a read: longer than a client may stall a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Interval between checks for such views.
+/// Interval between checks for idle views.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a replica may take to catch up before the next one is asked.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a node may take to open a view before the next one is asked.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The pause between attempts to open a reply doubles up to this: each may build it.
+/// The pause between attempts to open a reply doubles up to this, since each attempt may build the reply.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(400);
 /// Most memory of a reply that must be built, however much or little the node has.
 const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
 
+/// Why a large collection, reply or backup cannot be read in pages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CollectionViewError {
+pub enum ViewError {
     #[error(transparent)]
     Denied(#[from] AccessDenied),
-    /// No replica opened one, and the cluster has nodes of a release that cannot.
+    /// No replica opened the view, and the cluster has nodes of a release that cannot.
     #[error("views need release {} on a node with a replica of the key", ReleaseVersion::V0_3)]
     OldRelease,
     /// The replicas have too many views. Others will close.
@@ -88,48 +89,55 @@ pub enum CollectionViewError {
     Unavailable(String),
 }
 
-impl From<CollectionViewError> for Failure {
-    fn from(error: CollectionViewError) -> Self {
+impl From<ViewError> for Failure {
+    fn from(error: ViewError) -> Self {
         let kind = match error {
-            CollectionViewError::Denied(_) => FailureKind::NoPermission,
-            CollectionViewError::OldRelease => {
+            ViewError::Denied(_) => FailureKind::NoPermission,
+            ViewError::OldRelease => {
                 return Self::limit_exceeded(format!("the answer would be too large: {error}; finish the upgrade"));
             }
-            CollectionViewError::Overloaded | CollectionViewError::Unavailable(_) => FailureKind::TryAgain,
+            ViewError::Overloaded | ViewError::Unavailable(_) => FailureKind::TryAgain,
         };
         Self::new(kind, error.to_string())
     }
 }
 
-/// A view that some replica keeps. Dropping it frees the view.
+/// A reader's reference to a view that some replica keeps. Dropping the handle frees the view.
 #[derive(Debug)]
-struct OpenView {
+struct ViewHandle {
     node: Node,
     /// The node that keeps the view, and the group of its replica.
     holder: (NodeId, GroupId),
     number: u64,
 }
 
-/// A view of a reply.
+/// A read whose reply may be large, and the shard that answers it.
+pub(super) struct ShardQuery {
+    pub(super) shard: ShardId,
+    pub(super) query: PagedQuery,
+}
+
+/// A read's large reply as of one instant, taken part by part from the replica that keeps it.
 #[derive(Debug)]
 pub(super) struct ReplyView {
-    view: OpenView,
+    view: ViewHandle,
     page: std::vec::IntoIter<ReplyPart>,
     page_number: u64,
 }
 
-/// A view of a collection. Dropping it frees the view.
+/// A list, set or other collection as of one instant, read a page at a time. Dropping it frees the view.
 #[derive(Debug)]
-pub struct CollectionSnapshotHandle {
-    view: OpenView,
+pub struct CollectionView {
+    view: ViewHandle,
     key: Key,
-    opened: OpenedCollectionViewInfo,
+    opened: OpenedCollection,
     /// The index of the next item. `None`: all were read.
     next: Option<u64>,
 }
 
+/// What a reader asks of the node that keeps, or is to keep, its view.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CollectionViewRequest {
+pub(crate) enum ViewRequest {
     Open {
         key: Key,
         min_applied: Revision,
@@ -147,12 +155,12 @@ pub(crate) enum CollectionViewRequest {
         consistency: ReadConsistency,
         is_extra: bool,
     },
-    /// The next page, or the last one again.
+    /// Asks for the next page of a reply, or for the last page again.
     ReadReply {
         view: u64,
         page: u64,
     },
-    /// The state that a leader has kept for a cut.
+    /// Opens the state that a leader has kept for a backup's instant.
     OpenShard {
         token: u64,
     },
@@ -162,35 +170,38 @@ pub(crate) enum CollectionViewRequest {
     },
 }
 
-/// A view of a shard.
+/// A whole shard as of a backup's instant, read in compressed pages from its leader.
 #[derive(Debug)]
-pub(crate) struct WholeShardView {
-    view: OpenView,
+pub(crate) struct BackupView {
+    view: ViewHandle,
     pub(crate) summary: BackedUpShard,
     page_number: u64,
 }
 
+/// Consecutive parts of a large reply, as many as one frame carries.
 #[derive(Clone, Debug, Default)]
 struct ReplyPage {
     parts: Vec<ReplyPart>,
 }
 
+/// A replica's answer once it has opened a view of a reply: the view's number, and its first page.
 #[derive(Debug)]
-struct OpenedReplyInfo {
+struct OpenedReply {
     header: ResponseHeader,
     guarantee: FreshnessGuarantee,
     view: u64,
     first: ReplyPage,
 }
 
+/// A replica's answer once it has opened a view of a collection: the view's number, and the key's type and TTL.
 #[derive(Clone, Copy, Debug)]
-struct OpenedCollectionViewInfo {
+struct OpenedCollection {
     view: u64,
     kind: ValueType,
     expires_in_ms: Option<u64>,
 }
 
-layout!(enum CollectionViewRequest, "request for a view" {
+layout!(enum ViewRequest, "request for a view" {
     1 => Open { key, min_applied },
     2 => Read { view, start },
     3 => Close { view },
@@ -204,44 +215,61 @@ layout!(
         parts: LIST32,
     }
 );
-layout!(struct OpenedReplyInfo { header, guarantee, view, first });
-layout!(struct OpenedCollectionViewInfo { view, kind, expires_in_ms });
+layout!(struct OpenedReply { header, guarantee, view, first });
+layout!(struct OpenedCollection { view, kind, expires_in_ms });
 layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionalValueCodec(LIST32) });
 
-pub(crate) struct CollectionViewStore {
+/// The views that this node keeps for readers here and at its peers, bounded in number and memory.
+pub(crate) struct ViewStore {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
-    table: Arc<Mutex<CollectionViewTable>>,
+    table: Arc<Mutex<ViewTable>>,
 }
 
+/// The contents of a [`ViewStore`] by number, under its lock.
 #[derive(Default)]
-struct CollectionViewTable {
-    views: BTreeMap<u64, StoredCollectionView>,
+struct ViewTable {
+    views: BTreeMap<u64, StoredView>,
     has_sweeper: bool,
 }
 
-struct StoredCollectionView {
+/// A view at the node that keeps it.
+struct StoredView {
     content: ViewContent,
-    /// The most memory that it keeps alive.
+    /// The most memory that the view keeps alive.
     bytes: u64,
-    /// Views that agree in this share that memory.
+    /// The value that the view is of. Views of the same value share its memory.
     shared_value: Option<(GroupId, Bytes, Revision)>,
     used_at: Instant,
 }
 
+/// What a view keeps alive: a collection, which is read from any index, or pages, which are read in order.
 #[derive(Clone)]
 enum ViewContent {
-    /// With the shard's time as of the view.
+    /// A collection, and the shard's time as of the view.
     Collection(Collection, LogTime),
-    Reply(Arc<Mutex<ReplyCursor>>),
-    Shard(Arc<tokio::sync::Mutex<ShardContentCursor>>),
+    Pages(Arc<tokio::sync::Mutex<PageCursor>>),
 }
 
-struct ReplyCursor {
-    rest: PagedReply,
-    /// The last page, encoded, in case its response is lost.
+/// Hands out the pages of a view in order, and repeats the last one in case its response was lost.
+struct PageCursor {
+    source: PageSource,
+    /// The last page, encoded. Before the first, an empty one.
     page: Bytes,
     page_number: u64,
+}
+
+/// What is left to be read of a reply or of a shard.
+enum PageSource {
+    Reply(PagedReply),
+    Shard(Box<ShardCompressor>),
+}
+
+/// The answer of the replica that has agreed to keep a view.
+struct Opening<T> {
+    holder: (NodeId, GroupId),
+    answer: T,
+    round_trip: Duration,
 }
 
 impl Keys<'_> {
@@ -252,86 +280,81 @@ impl Keys<'_> {
         key: Key,
         seen: &ResponseHeader,
         deadline: Instant,
-    ) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
+    ) -> Result<Option<CollectionView>, ViewError> {
         self.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &key))?;
-        let request = CollectionViewRequest::Open { key: key.clone(), min_applied: seen.applied };
-        loop {
-            let mut error = CollectionViewError::Unavailable(format!("shard {} is unreachable", seen.shard));
-            for holder in self.view_host_candidates(seen.shard, seen.node) {
-                match self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await {
-                    Ok(opened) => {
-                        let Some(opened): Option<OpenedCollectionViewInfo> = opened else { return Ok(None) };
-                        let view = OpenView { node: self.node.clone(), holder, number: opened.view };
-                        return Ok(Some(CollectionSnapshotHandle { view, key, opened, next: Some(0) }));
-                    }
-                    Err(refused) => error.merge(refused),
-                }
-            }
-            self.pause_or_give_up(error, RETRY_PAUSE, deadline).await?;
-        }
+        let request = |_| ViewRequest::Open { key: key.clone(), min_applied: seen.applied };
+        let Opening { holder, answer, .. } = self.open_at_any_replica(seen.shard, seen.node, request, deadline).await?;
+        Ok(Option::map(answer, |opened: OpenedCollection| {
+            let view = ViewHandle { node: self.node.clone(), holder, number: opened.view };
+            CollectionView { view, key, opened, next: Some(0) }
+        }))
     }
 
-    /// Runs a read at a replica, this node's if it can, which keeps the reply. `others` are the reader's open views.
+    /// Runs a read at a replica, preferably this node's, which keeps the reply. `others` are the reader's open views.
     pub(super) async fn open_reply_view(
         self,
-        (shard, query): (ShardId, PagedQuery),
+        ShardQuery { shard, query }: ShardQuery,
         consistency: ReadConsistency,
         others: &[ReplyView],
         deadline: Instant,
-    ) -> Result<ShardResponse<ReplyView>, CollectionViewError> {
-        let (here, mut pause) = (self.inner.ctx.node_id(), RETRY_PAUSE);
+    ) -> Result<ShardResponse<ReplyView>, ViewError> {
+        let here = self.node.id();
+        let request = |node| {
+            let is_extra = others.iter().any(|other| other.view.holder.0 == node);
+            ViewRequest::OpenReply { query: query.clone(), consistency, is_extra }
+        };
+        let Opening { holder, answer, round_trip } = self.open_at_any_replica(shard, here, request, deadline).await?;
+        let OpenedReply { header, guarantee, view: number, first } = answer;
+        let view = ViewHandle { node: self.node.clone(), holder, number };
+        let view = ReplyView { view, page: first.parts.into_iter(), page_number: 0 };
+        let mut response = ShardResponse::new(header, guarantee, view);
+        if holder.0 != here {
+            add_transit_to_staleness(&mut response, round_trip, consistency)
+                .map_err(|why| ViewError::Unavailable(why.to_string()))?;
+        }
+        Ok(response)
+    }
+
+    pub(crate) async fn open_shard_view(self, shard: ShardId, grant: HoldGrant) -> Result<BackupView, ViewError> {
+        let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
+        let holder = (grant.position.term.leader.node(), group);
+        let request = ViewRequest::OpenShard { token: grant.token };
+        let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
+        let (number, summary) = opened.map_err(|refused| ViewError::Unavailable(refused.text))?;
+        Ok(BackupView { view: ViewHandle { node: self.node.clone(), holder, number }, summary, page_number: 0 })
+    }
+
+    /// Asks the replicas of a shard in turn, and round after round, until one opens a view. `current` is up to date.
+    async fn open_at_any_replica<T: Decode>(
+        self,
+        shard: ShardId,
+        current: NodeId,
+        request_to: impl Fn(NodeId) -> ViewRequest,
+        deadline: Instant,
+    ) -> Result<Opening<T>, ViewError> {
+        let (mut pause, mut builds_reply) = (RETRY_PAUSE, false);
         loop {
-            let mut error = CollectionViewError::Unavailable(format!("shard {shard} is unreachable"));
-            for holder in self.view_host_candidates(shard, here) {
-                let is_extra = others.iter().any(|other| other.view.holder.0 == holder.0);
-                let request = CollectionViewRequest::OpenReply { query: query.clone(), consistency, is_extra };
-                let started = Instant::now();
-                match self.send_view_request(holder, &request, deadline).await {
-                    Ok(OpenedReplyInfo { header, guarantee, view: number, first }) => {
-                        let view = OpenView { node: self.node.clone(), holder, number };
-                        let view = ReplyView { view, page: first.parts.into_iter(), page_number: 0 };
-                        let mut response = ShardResponse::new(header, guarantee, view);
-                        if holder.0 != here {
-                            add_transit_to_staleness(&mut response, started.elapsed(), consistency)
-                                .map_err(|why| CollectionViewError::Unavailable(why.to_string()))?;
-                        }
-                        return Ok(response);
-                    }
+            let mut error = ViewError::Unavailable(format!("shard {shard} is unreachable"));
+            for holder in self.view_host_candidates(shard, current) {
+                let (request, started) = (request_to(holder.0), Instant::now());
+                builds_reply = matches!(request, ViewRequest::OpenReply { .. });
+                let until = if builds_reply { deadline } else { started + OPEN_TIMEOUT };
+                match self.send_view_request(holder, &request, until).await {
+                    Ok(answer) => return Ok(Opening { holder, answer, round_trip: started.elapsed() }),
                     Err(refused) => error.merge(refused),
                 }
             }
-            self.pause_or_give_up(error, pause, deadline).await?;
-            pause = RETRY_PAUSE_MAX.min(2 * pause);
+            if self.node.cluster_release() < ReleaseVersion::V0_3 && error != ViewError::Overloaded {
+                return Err(ViewError::OldRelease);
+            }
+            if deadline <= Instant::now() {
+                return Err(error);
+            }
+            sleep(pause).await;
+            if builds_reply {
+                pause = RETRY_PAUSE_MAX.min(2 * pause);
+            }
         }
-    }
-
-    pub(crate) async fn open_shard_view(
-        self,
-        (shard, grant): (ShardId, HoldGrant),
-    ) -> Result<WholeShardView, CollectionViewError> {
-        let group = self.inner.ctx.routing_table().shard_record(shard).map(|it| it.group).unwrap_or_default();
-        let holder = (grant.position.term.leader.node(), group);
-        let request = CollectionViewRequest::OpenShard { token: grant.token };
-        let opened = self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await;
-        let (number, summary) = opened.map_err(|refused| CollectionViewError::Unavailable(refused.text))?;
-        Ok(WholeShardView { view: OpenView { node: self.node.clone(), holder, number }, summary, page_number: 0 })
-    }
-
-    /// Follows a round in which no replica opened a view.
-    async fn pause_or_give_up(
-        self,
-        error: CollectionViewError,
-        pause: Duration,
-        deadline: Instant,
-    ) -> Result<(), CollectionViewError> {
-        if self.node.cluster_release() < ReleaseVersion::V0_3 && error != CollectionViewError::Overloaded {
-            return Err(CollectionViewError::OldRelease);
-        }
-        if deadline <= Instant::now() {
-            return Err(error);
-        }
-        sleep(pause).await;
-        Ok(())
     }
 
     /// Returns the nodes that may keep a view of a shard: this one first, then `current`, which is
@@ -350,7 +373,7 @@ impl Keys<'_> {
     async fn send_view_request<T: Decode>(
         self,
         (node, group): (NodeId, GroupId),
-        request: &CollectionViewRequest,
+        request: &ViewRequest,
         deadline: Instant,
     ) -> Result<T, PeerRequestRefusal> {
         if node == self.inner.ctx.node_id() {
@@ -366,8 +389,8 @@ impl Keys<'_> {
     }
 }
 
-impl CollectionViewError {
-    /// Adds another replica's refusal. That one is overloaded says the most.
+impl ViewError {
+    /// Adds another replica's refusal. An overload says the most, and so is kept.
     fn merge(&mut self, refused: PeerRequestRefusal) {
         if refused.reason == PeerRefusalReason::Overloaded {
             *self = Self::Overloaded;
@@ -377,13 +400,9 @@ impl CollectionViewError {
     }
 }
 
-impl OpenView {
-    /// Asks the holder, again if need be.
-    async fn read<T: Decode>(
-        &self,
-        request: &CollectionViewRequest,
-        deadline: Instant,
-    ) -> Result<T, CollectionViewError> {
+impl ViewHandle {
+    /// Asks the view's holder for a page, and again while the holder is busy or silent.
+    async fn read<T: Decode>(&self, request: &ViewRequest, deadline: Instant) -> Result<T, ViewError> {
         loop {
             let refused = match self.node.keys().send_view_request(self.holder, request, deadline).await {
                 Ok(page) => return Ok(page),
@@ -391,7 +410,7 @@ impl OpenView {
             };
             let is_transient = matches!(refused.reason, PeerRefusalReason::NotNow | PeerRefusalReason::Overloaded);
             if !is_transient || deadline <= Instant::now() {
-                return Err(CollectionViewError::Unavailable(refused.text));
+                return Err(ViewError::Unavailable(refused.text));
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -404,36 +423,36 @@ impl ReplyView {
         self.page.as_slice().first()
     }
 
-    /// Must not be called after the last part.
-    pub(super) async fn next_part(&mut self) -> Result<ReplyPart, CollectionViewError> {
+    /// Returns the next part of the reply. Must not be called after the last part.
+    pub(super) async fn next_part(&mut self) -> Result<ReplyPart, ViewError> {
         if self.peek().is_none() {
-            let request = CollectionViewRequest::ReadReply { view: self.view.number, page: self.page_number + 1 };
+            let request = ViewRequest::ReadReply { view: self.view.number, page: self.page_number + 1 };
             let page: ReplyPage =
                 Box::pin(self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT)).await?;
             (self.page, self.page_number) = (page.parts.into_iter(), self.page_number + 1);
         }
-        self.page.next().ok_or_else(|| CollectionViewError::Unavailable("the reply ended early".to_owned()))
+        self.page.next().ok_or_else(|| ViewError::Unavailable("the reply ended early".to_owned()))
     }
 }
 
-impl WholeShardView {
-    /// `None`: there is no more.
-    pub(crate) async fn next_page(&mut self) -> Result<Option<Bytes>, CollectionViewError> {
+impl BackupView {
+    /// Returns the next compressed page of the shard. `None`: there is no more.
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Bytes>, ViewError> {
         self.page_number += 1;
         Ok(Some(self.read_page().await?).filter(|page| !page.is_empty()))
     }
 
-    pub(crate) async fn keep_alive(&self) -> Result<(), CollectionViewError> {
+    pub(crate) async fn keep_alive(&self) -> Result<(), ViewError> {
         self.read_page().await.map(drop)
     }
 
-    async fn read_page(&self) -> Result<Bytes, CollectionViewError> {
-        let request = CollectionViewRequest::ReadShard { view: self.view.number, page: self.page_number };
+    async fn read_page(&self) -> Result<Bytes, ViewError> {
+        let request = ViewRequest::ReadShard { view: self.view.number, page: self.page_number };
         self.view.read(&request, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await
     }
 }
 
-impl CollectionSnapshotHandle {
+impl CollectionView {
     pub fn kind(&self) -> ValueType {
         self.opened.kind
     }
@@ -444,29 +463,29 @@ impl CollectionSnapshotHandle {
     }
 
     /// Returns the next items. `None`: there are no more.
-    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, CollectionViewError> {
+    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, ViewError> {
         let Some(start) = self.next else { return Ok(None) };
         self.view.node.authorize(|rights| rights.check_key(&CommandPermission::DUMP, &self.key))?;
-        let request = CollectionViewRequest::Read { view: self.view.number, start };
+        let request = ViewRequest::Read { view: self.view.number, start };
         let page: CollectionItemPage = self.view.read(&request, deadline).await?;
         self.next = page.next;
         Ok(Some(page))
     }
 }
 
-impl Drop for OpenView {
+impl Drop for ViewHandle {
     fn drop(&mut self) {
         let ((node, group), view, inner) = (self.holder, self.number, &self.node.inner);
         if node == inner.ctx.node_id() {
             inner.views.close_view(view);
         } else if let Some(peer) = inner.ctx.transport().peer(node) {
             // If this does not arrive, the view expires.
-            drop(peer.call(VIEW, group, &CollectionViewRequest::Close { view }));
+            drop(peer.call(VIEW, group, &ViewRequest::Close { view }));
         }
     }
 }
 
-impl CollectionViewStore {
+impl ViewStore {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
         Self { ctx, replicas, table: Arc::default() }
     }
@@ -474,38 +493,35 @@ impl CollectionViewStore {
     pub(crate) async fn serve_request(
         &self,
         group: GroupId,
-        request: CollectionViewRequest,
+        request: ViewRequest,
     ) -> Result<Bytes, PeerRequestRefusal> {
         match request {
-            CollectionViewRequest::Open { key, min_applied } => {
-                Ok(self.open_view(group, &key, min_applied).await?.to_bytes())
-            }
-            CollectionViewRequest::Read { view, start } => Ok(self.read_page(view, start)?.to_bytes()),
-            CollectionViewRequest::Close { view } => {
+            ViewRequest::Open { key, min_applied } => Ok(self.open_view(group, &key, min_applied).await?.to_bytes()),
+            ViewRequest::Read { view, start } => Ok(self.read_page(view, start)?.to_bytes()),
+            ViewRequest::Close { view } => {
                 self.close_view(view);
                 Ok(Bytes::new())
             }
-            CollectionViewRequest::OpenReply { query, consistency, is_extra } => {
+            ViewRequest::OpenReply { query, consistency, is_extra } => {
                 Ok(Box::pin(self.open_reply(group, query, consistency, is_extra)).await?.to_bytes())
             }
-            CollectionViewRequest::ReadReply { view, page } => self.read_reply(view, page),
-            CollectionViewRequest::OpenShard { token } => Ok(self.open_shard(group, token)?.to_bytes()),
-            CollectionViewRequest::ReadShard { view, page } => {
-                let Some(ViewContent::Shard(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
-                let page = cursor.lock().await.read(page).await;
-                Ok(page.ok_or_else(out_of_order_refusal)?.to_bytes())
+            ViewRequest::OpenShard { token } => Ok(self.open_shard(group, token)?.to_bytes()),
+            ViewRequest::ReadReply { view, page } | ViewRequest::ReadShard { view, page } => {
+                let Some(ViewContent::Pages(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
+                cursor.lock().await.read(page).await.ok_or_else(out_of_order_refusal)
             }
         }
     }
 
-    /// It is not counted: if it retains too much, [writes slow down](crate::replica::write::headroom), as for a snapshot.
+    /// A shard's view is not counted: if it retains too much,
+    /// [writes slow down](crate::replica::write::headroom), as for a snapshot.
     fn open_shard(&self, group: GroupId, token: u64) -> Result<(u64, BackedUpShard), PeerRequestRefusal> {
         let state = self.replicas.get_by_group(group).and_then(|shard| shard.take_kept_state(token));
         let state = state.ok_or_else(|| self.gone_refusal())?;
         let summary = BackedUpShard::of(group.shard, &state);
-        let cursor = ShardContentCursor::new(state, self.ctx.io.disk.io_thread_mode());
-        let content = ViewContent::Shard(Arc::new(cursor.into()));
-        let view = StoredCollectionView { content, bytes: 0, shared_value: None, used_at: Instant::now() };
+        let compressor = ShardCompressor::new(state, self.ctx.io.disk.io_thread_mode());
+        let content = PageCursor::start(PageSource::Shard(compressor.into()));
+        let view = StoredView { content, bytes: 0, shared_value: None, used_at: Instant::now() };
         Ok((self.admit(view, true)?, summary))
     }
 
@@ -514,7 +530,7 @@ impl CollectionViewStore {
         group: GroupId,
         key: &Key,
         min_applied: Revision,
-    ) -> Result<Option<OpenedCollectionViewInfo>, PeerRequestRefusal> {
+    ) -> Result<Option<OpenedCollection>, PeerRequestRefusal> {
         let behind = || self.behind_refusal(group);
         let shard = self.replicas.get_by_group(group).ok_or_else(behind)?;
         let found = shard.clone_collection(key, min_applied, Instant::now() + CATCH_UP_TIMEOUT).await;
@@ -523,9 +539,8 @@ impl CollectionViewStore {
         };
         let (kind, bytes) = (collection.kind(), collection.accounted_bytes());
         let content = ViewContent::Collection(collection, now);
-        let view =
-            self.admit(StoredCollectionView { content, bytes, shared_value: None, used_at: Instant::now() }, false)?;
-        Ok(Some(OpenedCollectionViewInfo { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
+        let view = self.admit(StoredView { content, bytes, shared_value: None, used_at: Instant::now() }, false)?;
+        Ok(Some(OpenedCollection { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
     }
 
     async fn open_reply(
@@ -534,7 +549,7 @@ impl CollectionViewStore {
         query: PagedQuery,
         consistency: ReadConsistency,
         is_extra: bool,
-    ) -> Result<OpenedReplyInfo, PeerRequestRefusal> {
+    ) -> Result<OpenedReply, PeerRequestRefusal> {
         let shard = self.replicas.get_by_group(group).ok_or_else(|| self.behind_refusal(group))?;
         let built_bytes_max = self.bytes_max().clamp(BUILT_BYTES_RANGE.0, BUILT_BYTES_RANGE.1);
         let read = PagedRead { query, memory_bytes_max: usize::try_from(built_bytes_max).expect("a GiB at most") };
@@ -549,11 +564,9 @@ impl CollectionViewStore {
         })?;
         let shared_value = rest.shared_value.take().map(|(key, revision)| (group, key, revision));
         let (bytes, first) = (rest.held_bytes, ReplyPage { parts: rest.next_page() });
-        let cursor = ReplyCursor { rest, page: Bytes::new(), page_number: 0 };
-        let content = ViewContent::Reply(Arc::new(Mutex::new(cursor)));
-        let view =
-            self.admit(StoredCollectionView { content, bytes, shared_value, used_at: Instant::now() }, is_extra)?;
-        Ok(OpenedReplyInfo { header, guarantee, view, first })
+        let content = PageCursor::start(PageSource::Reply(rest));
+        let view = self.admit(StoredView { content, bytes, shared_value, used_at: Instant::now() }, is_extra)?;
+        Ok(OpenedReply { header, guarantee, view, first })
     }
 
     fn behind_refusal(&self, group: GroupId) -> PeerRequestRefusal {
@@ -566,10 +579,10 @@ impl CollectionViewStore {
     }
 
     /// Keeps a view if there is room, and returns its number.
-    fn admit(&self, view: StoredCollectionView, is_extra: bool) -> Result<u64, PeerRequestRefusal> {
+    fn admit(&self, view: StoredView, is_extra: bool) -> Result<u64, PeerRequestRefusal> {
         let mut table = self.table.lock();
         let mut counted = BTreeSet::new();
-        let mut own_bytes = |view: &StoredCollectionView| {
+        let mut own_bytes = |view: &StoredView| {
             if view.shared_value.clone().is_none_or(|value| counted.insert(value)) { view.bytes } else { 0 }
         };
         let (held, more) = (table.views.values().map(&mut own_bytes).sum::<u64>(), own_bytes(&view));
@@ -606,18 +619,6 @@ impl CollectionViewStore {
         Ok(CollectionItemPage::from_collection(&collection, start, now))
     }
 
-    fn read_reply(&self, view: u64, page: u64) -> Result<Bytes, PeerRequestRefusal> {
-        let Some(ViewContent::Reply(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
-        let mut cursor = cursor.lock();
-        if page == cursor.page_number + 1 {
-            cursor.page = ReplyPage { parts: cursor.rest.next_page() }.to_bytes();
-            cursor.page_number = page;
-        } else if page != cursor.page_number {
-            return Err(out_of_order_refusal());
-        }
-        Ok(cursor.page.clone())
-    }
-
     fn close_view(&self, view: u64) {
         // The collection is freed after the lock is released.
         let closed = self.table.lock().views.remove(&view);
@@ -630,8 +631,26 @@ impl CollectionViewStore {
     }
 }
 
+impl PageCursor {
+    fn start(source: PageSource) -> ViewContent {
+        ViewContent::Pages(Arc::new(Self { source, page: Bytes::new().to_bytes(), page_number: 0 }.into()))
+    }
+
+    /// Returns the next page, counting from 1, or the last one again. `None`: `page_number` is neither.
+    async fn read(&mut self, page_number: u64) -> Option<Bytes> {
+        if page_number == self.page_number + 1 {
+            self.page = match &mut self.source {
+                PageSource::Reply(rest) => ReplyPage { parts: rest.next_page() }.to_bytes(),
+                PageSource::Shard(rest) => rest.next_page().await?.to_bytes(),
+            };
+            self.page_number = page_number;
+        }
+        (page_number == self.page_number).then(|| self.page.clone())
+    }
+}
+
 /// Drops idle views, until there are none at all.
-async fn sweep_idle_views(table: Weak<Mutex<CollectionViewTable>>) {
+async fn sweep_idle_views(table: Weak<Mutex<ViewTable>>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(table) = table.upgrade() else { return };
@@ -649,5 +668,5 @@ fn out_of_order_refusal() -> PeerRequestRefusal {
 }
 
 fn overloaded_refusal() -> PeerRequestRefusal {
-    PeerRequestRefusal::new(PeerRefusalReason::Overloaded, CollectionViewError::Overloaded.to_string())
+    PeerRequestRefusal::new(PeerRefusalReason::Overloaded, ViewError::Overloaded.to_string())
 }
