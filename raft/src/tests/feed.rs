@@ -1,7 +1,8 @@
 //! Watches at nodes with and without replicas, across restarts and partitions.
 
 use super::*;
-use crate::service::events::watch::tail::{ChangedKeys, SILENCE_MAX};
+use crate::service::events::watch::ChangedKeys;
+use crate::service::events::watch::tail::SILENCE_MAX;
 use crate::service::events::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
 use steadfast_codec::types::Database;
 

@@ -10,16 +10,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use steadfast_codec::limits;
-use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_codec::types::{Database, ReleaseVersion};
 use steadfast_state::permissions::CommandPermission;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use super::{ChangeFeed, format_resume_token, parse_resume_token};
+use super::follower::ShardFollower;
+use super::{ChangedKeys, format_resume_token, parse_resume_token};
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
-use crate::replica::history::{WatchEventCursor, WatchEventPage};
+use crate::replica::history::WatchEventCursor;
 use crate::service::events::Events;
 
 /// Most bytes of keys in an answer, each counted with some overhead.
@@ -61,43 +61,27 @@ impl Events<'_> {
             return Ok(ConfirmedChanges { keys: None, position });
         };
         let (mut keys, mut bytes) = (BTreeSet::new(), 0);
-        for ((shard, mut cursor), head) in shards.into_iter().zip(cursors).zip(heads) {
-            while cursor < head {
-                let page = timeout_at(deadline, feed.next_page(shard, cursor, prefix)).await;
-                let mut page =
-                    page.map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
-                let has_gap = cursor < page.start;
-                cursor = page.end;
-                for event in std::iter::from_fn(|| page.pop()).filter(|event| event.key.db() == db) {
+        for ((shard, cursor), head) in shards.into_iter().zip(cursors).zip(heads) {
+            let mut follower = ShardFollower::new(shard, cursor);
+            while follower.cursor < head {
+                let changed = timeout_at(deadline, follower.fetch_changes(feed, prefix)).await;
+                let changed =
+                    changed.map_err(|_elapsed| RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })?;
+                let ChangedKeys::Some { keys: written, flushed } = changed else {
+                    return Ok(ConfirmedChanges { keys: None, position });
+                };
+                for key in written.iter().chain(&flushed).filter(|key| key.db() == db) {
                     // A copy, so that a key does not keep its page in memory.
-                    let key = event.key.as_bytes();
-                    if keys.insert(Bytes::copy_from_slice(key)) {
-                        bytes += key.len() + KEY_OVERHEAD_BYTES;
+                    if keys.insert(Bytes::copy_from_slice(key.as_bytes())) {
+                        bytes += key.as_bytes().len() + KEY_OVERHEAD_BYTES;
                     }
                 }
-                if has_gap || CHANGED_KEYS_BYTES_MAX < bytes {
+                if CHANGED_KEYS_BYTES_MAX < bytes {
                     return Ok(ConfirmedChanges { keys: None, position });
                 }
                 yield_now().await;
             }
         }
         Ok(ConfirmedChanges { keys: Some(keys), position })
-    }
-}
-
-impl ChangeFeed {
-    /// Waits for a page that ends after `from`, which the shard has committed beyond.
-    async fn next_page(&self, shard: ShardId, from: WatchEventCursor, prefix: &Bytes) -> WatchEventPage {
-        loop {
-            if let Some(history) = self.replicas.get(shard).and_then(|here| here.watch_history_if_fresh())
-                && timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await.is_ok()
-            {
-                return history.read_page(from, prefix);
-            }
-            match self.backfill(shard, from, prefix).await.filter(|page| from < page.end) {
-                Some(page) => return page,
-                None => sleep(limits::WATCH_RETRY_INTERVAL).await,
-            }
-        }
     }
 }

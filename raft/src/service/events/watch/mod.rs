@@ -31,17 +31,21 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
+use self::follower::ShardFollower;
 use self::remote::RemoteShardEventCache;
 use super::Events;
 use crate::node::api::RequestRefusal;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
-use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
+use crate::replica::history::{WatchEventCursor, WatchEventPage};
 use crate::service::Node;
 
 pub mod changes;
+mod follower;
 pub(crate) mod remote;
 pub mod tail;
+
+pub use follower::ChangedKeys;
 
 pub(crate) struct ChangeFeed {
     ctx: Arc<NodeContext>,
@@ -106,15 +110,12 @@ pub struct PrefixWatch {
     watches: Arc<()>,
 }
 
+/// How far a [`PrefixWatch`] has come in one shard.
 #[derive(Debug)]
 struct WatchedShard {
-    shard: ShardId,
-    /// All before it has been yielded.
-    cursor: WatchEventCursor,
-    /// Whether this round has read it to its end.
+    follower: ShardFollower,
+    /// Whether the current round has read the shard to its end.
     is_drained: bool,
-    /// Keeps the mirror running while no local replica is usable.
-    mirror: Option<Arc<RemoteShardEventCache>>,
 }
 
 impl Events<'_> {
@@ -153,7 +154,7 @@ impl PrefixWatch {
         let cluster = feed.ctx.directory.member().ok_or(RequestRefusal::NoCluster)?.cluster;
         let follow = |shard| async move {
             let cursor = feed.head_cursor(shard, deadline).await?;
-            Ok::<_, RequestRefusal>(WatchedShard { shard, cursor, is_drained: false, mirror: None })
+            Ok::<_, RequestRefusal>(WatchedShard { follower: ShardFollower::new(shard, cursor), is_drained: false })
         };
         let shards = try_join_all(shards.iter().copied().map(follow)).await?;
         let watches = Arc::clone(&feed.watches);
@@ -166,8 +167,8 @@ impl PrefixWatch {
     fn rewind(&mut self, position: &str) -> Option<()> {
         let cursors = parse_resume_token(self.cluster, position)?;
         let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
-        for (followed, cursor) in self.shards.iter_mut().zip(cursors) {
-            followed.cursor = (cursor <= followed.cursor).then_some(cursor)?;
+        for (WatchedShard { follower, .. }, cursor) in self.shards.iter_mut().zip(cursors) {
+            follower.cursor = (cursor <= follower.cursor).then_some(cursor)?;
         }
         Some(())
     }
@@ -181,7 +182,7 @@ impl PrefixWatch {
 
     /// Returns the position right after the last item.
     pub fn resume_token(&self) -> String {
-        format_resume_token(self.cluster, self.shards.iter().map(|followed| followed.cursor))
+        format_resume_token(self.cluster, self.shards.iter().map(|watched| watched.follower.cursor))
     }
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
@@ -212,7 +213,7 @@ impl PrefixWatch {
     }
 
     fn pop_item(&mut self) -> Option<WatchEventOrGap> {
-        let WatchedShard { shard, cursor, .. } = &mut self.shards[self.current];
+        let ShardFollower { shard, cursor, .. } = &mut self.shards[self.current].follower;
         if *cursor < self.page.start {
             *cursor = self.page.start;
             return Some(WatchEventOrGap::Gap(*shard));
@@ -230,8 +231,8 @@ impl PrefixWatch {
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
-            let history = self.shards[at].local_or_mirrored_history(&self.feed)?;
-            let WatchedShard { shard, cursor, is_drained, .. } = self.shards[at];
+            let history = self.shards[at].follower.history(&self.feed)?;
+            let WatchedShard { follower: ShardFollower { shard, cursor, .. }, is_drained } = self.shards[at];
             if is_drained || history.end_cursor() <= cursor {
                 idle.push((history, cursor));
                 continue;
@@ -260,21 +261,6 @@ impl PrefixWatch {
         let length = limits::WAKE_INTERVAL_PER_WATCH.saturating_mul(watches);
         self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
         self.shards.iter_mut().for_each(|followed| followed.is_drained = false);
-    }
-}
-
-impl WatchedShard {
-    /// Returns the history to read now: replicas come, go and fall behind.
-    fn local_or_mirrored_history(
-        &mut self,
-        feed: &Arc<ChangeFeed>,
-    ) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
-        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.watch_history_if_fresh()) {
-            self.mirror = None;
-            return Ok(history);
-        }
-        let mirror = self.mirror.get_or_insert_with(|| feed.get_or_start_mirror(self.shard, self.cursor));
-        mirror.history_if_fresh().ok_or(WatchStalledError(self.shard))
     }
 }
 

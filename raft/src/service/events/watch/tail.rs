@@ -16,14 +16,14 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ShardId};
-use steadfast_state::commands::key::delete::DELPREFIX;
+use steadfast_codec::types::ShardId;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{ChangeFeed, WatchedShard};
+use super::follower::ShardFollower;
+use super::{ChangeFeed, ChangedKeys};
 use crate::node::api::RequestRefusal;
-use crate::replica::history::{WatchEventCursor, WatchEventPage};
+use crate::replica::history::WatchEventCursor;
 use crate::service::events::Events;
 use crate::sys::runtime::watch;
 
@@ -31,14 +31,6 @@ use crate::sys::runtime::watch;
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often each shard is confirmed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
-
-#[derive(Debug)]
-pub enum ChangedKeys {
-    /// One for each event, so a key may repeat. Those that a flush or a deletion by prefix has removed are apart.
-    Some { keys: Vec<Key>, flushed: Vec<Key> },
-    /// There was a gap, as after a large flush, or a shard is out of reach.
-    All,
-}
 
 #[derive(Debug)]
 pub struct ChangeTail {
@@ -126,32 +118,11 @@ impl ChangeTail {
         };
         // Keys may have been read before this position was known.
         report(ChangedKeys::All);
-        let mut at = WatchedShard { shard: tailed.shard, cursor, is_drained: false, mirror: None };
+        let mut follower = ShardFollower::new(tailed.shard, cursor);
         loop {
-            tailed.reported.send_replace(at.cursor);
-            let Ok(history) = at.local_or_mirrored_history(&self.feed) else {
-                sleep(limits::WATCH_RETRY_INTERVAL).await;
-                continue;
-            };
-            // The history to read may be another one by then.
-            if timeout(CONFIRM_INTERVAL, history.wait_for_events_after(at.cursor)).await.is_ok() {
-                let page = history.read_page(at.cursor, b"");
-                let from = std::mem::replace(&mut at.cursor, page.end);
-                report(changed_keys(from, page));
-                yield_now().await;
-            }
+            tailed.reported.send_replace(follower.cursor);
+            report(follower.next_changes(&self.feed).await);
+            yield_now().await;
         }
     }
-}
-
-/// Returns what has changed from `from` to the end of the page.
-fn changed_keys(from: WatchEventCursor, mut page: WatchEventPage) -> ChangedKeys {
-    if from < page.start {
-        return ChangedKeys::All;
-    }
-    let (mut keys, mut flushed) = (Vec::new(), Vec::new());
-    while let Some(event) = page.pop() {
-        if event.operation == DELPREFIX.name { &mut flushed } else { &mut keys }.push(event.key);
-    }
-    ChangedKeys::Some { keys, flushed }
 }

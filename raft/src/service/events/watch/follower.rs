@@ -1,0 +1,97 @@
+//! A position in the history of one shard, and the ways to read on from there. Watches, tails and near caches share it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, ShardId};
+use steadfast_state::commands::key::delete::DELPREFIX;
+use tokio::time::{sleep, timeout};
+
+use super::remote::RemoteShardEventCache;
+use super::{ChangeFeed, WatchStalledError};
+use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
+
+/// How long a follower waits at one history, before it checks whether another is the one to read.
+const HISTORY_RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The keys that a cache must drop.
+#[derive(Debug)]
+pub enum ChangedKeys {
+    /// A key for each event, so a key may repeat. `flushed` were removed by a flush or a deletion by prefix.
+    Some { keys: Vec<Key>, flushed: Vec<Key> },
+    /// There was a gap, as after a large flush, or a shard is out of reach.
+    All,
+}
+
+/// Follows the events of one shard, wherever its replicas are.
+#[derive(Debug)]
+pub(super) struct ShardFollower {
+    pub(super) shard: ShardId,
+    /// All events before this cursor have been passed on.
+    pub(super) cursor: WatchEventCursor,
+    /// Keeps the mirror running while no local replica is usable.
+    mirror: Option<Arc<RemoteShardEventCache>>,
+}
+
+impl ShardFollower {
+    pub(super) fn new(shard: ShardId, cursor: WatchEventCursor) -> Self {
+        Self { shard, cursor, mirror: None }
+    }
+
+    /// Returns the history to read now, the local replica's or a mirror: replicas come, go and fall behind.
+    pub(super) fn history(&mut self, feed: &Arc<ChangeFeed>) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
+        if let Some(history) = self.local_history(feed) {
+            self.mirror = None;
+            return Ok(history);
+        }
+        let mirror = self.mirror.get_or_insert_with(|| feed.get_or_start_mirror(self.shard, self.cursor));
+        mirror.history_if_fresh().ok_or(WatchStalledError(self.shard))
+    }
+
+    /// Waits for the next changes of any keys, however long the shard is out of reach.
+    pub(super) async fn next_changes(&mut self, feed: &Arc<ChangeFeed>) -> ChangedKeys {
+        loop {
+            let Ok(history) = self.history(feed) else {
+                sleep(limits::WATCH_RETRY_INTERVAL).await;
+                continue;
+            };
+            if timeout(HISTORY_RECHECK_INTERVAL, history.wait_for_events_after(self.cursor)).await.is_ok() {
+                return self.advance(history.read_page(self.cursor, b""));
+            }
+        }
+    }
+
+    /// Returns the next changes of keys with `prefix`, for a single request, which is not worth a mirror. The shard
+    /// must have committed beyond the cursor.
+    pub(super) async fn fetch_changes(&mut self, feed: &ChangeFeed, prefix: &Bytes) -> ChangedKeys {
+        loop {
+            if let Some(history) = self.local_history(feed)
+                && timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(self.cursor)).await.is_ok()
+            {
+                return self.advance(history.read_page(self.cursor, prefix));
+            }
+            match feed.backfill(self.shard, self.cursor, prefix).await.filter(|page| self.cursor < page.end) {
+                Some(page) => return self.advance(page),
+                None => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn local_history(&self, feed: &ChangeFeed) -> Option<Arc<ShardEventHistory>> {
+        feed.replicas.get(self.shard)?.watch_history_if_fresh()
+    }
+
+    /// Moves to the end of a page, and returns what has changed on the way.
+    fn advance(&mut self, mut page: WatchEventPage) -> ChangedKeys {
+        if std::mem::replace(&mut self.cursor, page.end) < page.start {
+            return ChangedKeys::All;
+        }
+        let (mut keys, mut flushed) = (Vec::new(), Vec::new());
+        while let Some(event) = page.pop() {
+            if event.operation == DELPREFIX.name { &mut flushed } else { &mut keys }.push(event.key);
+        }
+        ChangedKeys::Some { keys, flushed }
+    }
+}
