@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::service::keys::blocking::{BlockingCall, WaitQueueTicket};
+use steadfast_raft::service::keys::blocking::{BlockingCall, QueuePlace};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -69,7 +69,7 @@ pub(super) async fn execute_blocking(
 /// Waits in the queues until it has popped or its wait ends.
 async fn wait_and_retry_blocked_call(
     blocking: &mut BlockingCall,
-    place: &WaitQueueTicket,
+    place: &QueuePlace,
     session: &mut RedisSession,
     wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
 ) -> Result<Result<RedisReply, RequestError>, RedisClientDisconnected> {

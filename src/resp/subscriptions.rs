@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::events::pubsub::{MessageWithMatchedPattern, PubSubMessage, Subscriber, SubscriptionKind};
+use steadfast_raft::service::events::pubsub::{Delivery, PubSubMessage, Subscriber, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
@@ -131,7 +131,7 @@ impl RedisSubscriptions {
             return 0;
         };
         let taken = subscriber.take_messages(SMALL_BYTES);
-        for MessageWithMatchedPattern { message, pattern } in taken {
+        for Delivery { message, pattern } in taken {
             let PubSubMessage { to, channel, payload, .. } = &**message;
             if rights.as_ref().is_some_and(|rights| !rights.may_receive(channel, payload)) {
                 continue;

@@ -10,16 +10,17 @@ use steadfast_state::permissions::AccessDenied;
 use super::Node;
 use crate::node::api::{RequestError, RequestRefusal};
 
+/// A logged-in user on whose behalf a [`Node`] acts, and whose rights it checks at each request.
 pub struct AuthenticatedCaller {
     pub user: String,
-    /// The password or token presented. The login ends when the user no longer has it.
+    /// The hash of the password or token that was presented. The login ends when the user no longer has that secret.
     pub secret: SecretHash,
-    /// Called for each refusal.
+    /// Called each time the user is refused something.
     pub on_denied: Box<dyn Fn(&AccessDenied) + Send + Sync>,
 }
 
 impl AuthenticatedCaller {
-    /// A new user of the same name has other secrets, so it is not found.
+    /// Finds the caller's record. A new user of the same name has other secrets, and is not taken for the caller.
     fn find_in<'a>(&self, users: &'a UserDirectory, now_ms: u64) -> Result<&'a UserRecord, AccessDenied> {
         users.users.get(&self.user).filter(|it| it.accepts_secret(&self.secret, now_ms)).ok_or(AccessDenied::Login)
     }
@@ -44,12 +45,12 @@ impl From<AccessDenied> for RequestError {
 }
 
 impl Node {
-    /// Returns a handle limited to this user's rights.
+    /// Returns a node that is limited to this user's rights.
     pub fn acting_for(&self, caller: AuthenticatedCaller) -> Self {
         Self { caller: Some(Arc::new(caller)), ..self.clone() }
     }
 
-    /// Returns what its caller may do now. `None`: everything.
+    /// Returns what the caller may do now. `None`: everything.
     pub fn caller_rights_if_restricted(&self) -> Result<Option<UserRights>, AccessDenied> {
         let Some(caller) = &self.caller else { return Ok(None) };
         let table = self.inner.ctx.routing_table();
@@ -57,7 +58,7 @@ impl Node {
         Ok(Some(users.rights_of(caller.find_in(users, self.wall_ms())?)).filter(|rights| !rights.is_admin()))
     }
 
-    /// Returns the [identity](UserRecord::identity) of its caller. Empty without a login.
+    /// Returns the caller's [identity](UserRecord::identity), which is empty without a login.
     pub(super) fn caller_identity(&self) -> Result<String, AccessDenied> {
         let Some(caller) = &self.caller else { return Ok(String::new()) };
         let table = self.inner.ctx.routing_table();
@@ -65,7 +66,7 @@ impl Node {
         user.map(|user| user.identity(&caller.user)).inspect_err(|denied| self.report_denied(denied))
     }
 
-    /// Applies a check to its caller's rights, unless they allow everything, and reports a refusal.
+    /// Applies a check to the caller's rights, unless they allow everything, and reports a refusal.
     pub fn authorize<T>(
         &self,
         check: impl FnOnce(&UserRights) -> Result<T, AccessDenied>,

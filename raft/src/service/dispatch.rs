@@ -36,9 +36,10 @@ use crate::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Ki
 use crate::transport::{IncomingPeerRequest, TransportCallbacks};
 use crate::wal::WalReservation;
 
+/// The future answer to a peer's frame: its bytes, or why the frame is refused.
 type PeerResponse = BoxFuture<'static, Result<Bytes, PeerRequestRefusal>>;
 
-/// Returns the transport's callbacks. They hold the node weakly, because it owns the transport.
+/// Returns the transport's callbacks. They hold the node weakly, because the node owns the transport.
 pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks {
     let directory = || Arc::clone(&inner.ctx.directory);
     let (present, accept, exchange) = (directory(), directory(), directory());
@@ -82,7 +83,7 @@ fn refuse(reason: Reason, text: &str) -> PeerResponse {
 }
 
 impl NodeInner {
-    /// Boxes a future per kind: a common one would be as large as the largest, for every frame.
+    /// Serves a peer's frame. Each kind boxes its own future: a common future would be as large as the largest.
     fn handle_peer_frame(self: Arc<Self>, incoming: IncomingPeerRequest) -> PeerResponse {
         let IncomingPeerRequest { from, kind, group, body, offloader } = incoming;
         let (replica, bytes) = (|| self.replica_or_refuse(group), body.len() as u64);

@@ -52,7 +52,7 @@ pub(crate) enum WalWriterHandle {
 impl Node {
     /// Opens the data directory and starts to serve peers.
     ///
-    /// Call it inside [`crate::sys::runtime::with_seed`].
+    /// Call this inside [`crate::sys::runtime::with_seed`].
     pub async fn start(config: NodeConfig, seams: NodeIo) -> Result<Self, NodeStartError> {
         for address in [&config.peer_advertise.0, &config.http_advertise] {
             if limits::TEXT_BYTES_MAX < address.len() {
@@ -280,7 +280,8 @@ impl NodeInner {
         }
     }
 
-    /// Grows a reserve of `kept_bytes` if the snapshots need more. Returns its size, as far as that is certain.
+    /// Grows a reserve of `kept_bytes` if the snapshots need more. Returns the reserve's size, as far as that is
+    /// certain.
     async fn grow_disk_reserve(&self, kept_bytes: u64) -> io::Result<u64> {
         let snapshots = Arc::clone(&self.ctx.io.snapshots);
         let reading = snapshots.io_thread_mode().run(move || snapshots.scratch_space_needed_to_read());
@@ -315,8 +316,8 @@ impl NodeInner {
         table.has_cluster_map() && assigned.all(|shard| self.replicas.get(*shard).is_some())
     }
 
-    /// Fails the node if a replica has halted or a task has panicked. It would otherwise look alive while it does not
-    /// serve a shard, or never reconnects.
+    /// Fails the node if a replica has halted or a task has panicked. The node would otherwise look alive while it does
+    /// not serve a shard, or never reconnects.
     fn check_for_failures(&self) {
         // These come first, since other tasks may panic at what a halted replica has left.
         self.replicas.fail_node_if_halted();

@@ -59,17 +59,19 @@ use crate::routing::RequestRouter;
 use crate::sys::runtime::RuntimeHandlePool;
 use crate::transport::token::ClusterToken;
 
-/// A running node. Cheap to clone; all clones are one node.
+/// A running node, together with the user, modifiers and forwarding that requests through this value get. Cheap to
+/// clone; all clones are one node.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub(crate) inner: Arc<NodeInner>,
     pub(crate) forwarding: ForwardingMode,
-    /// The user that it acts for. `None`: an administrator, or the node itself.
+    /// The user on whose behalf requests run. `None`: an administrator, or the node itself.
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
     pub(crate) script_reads: Option<ScriptReadsListener>,
 }
 
+/// The parts of a running node, which all clones of a [`Node`] share.
 pub(crate) struct NodeInner {
     pub(crate) ctx: Arc<NodeContext>,
     pub(crate) replicas: Arc<LocalReplicas>,
@@ -87,7 +89,7 @@ pub(crate) struct NodeInner {
     pub(crate) probe: Probe,
     /// The number of the term that follows the last transfer of leadership in the shard of the sessions.
     pub(crate) sessions_transfer_term: AtomicU64,
-    /// One for each topic.
+    /// What answers a peer's inspection, by topic.
     pub(crate) inspection_handlers: [OnceLock<InspectionHandler>; 2],
     /// A permit for each byte that this node may upload at once.
     pub(crate) upload_bytes: Semaphore,
@@ -95,7 +97,7 @@ pub(crate) struct NodeInner {
 }
 
 impl Node {
-    /// Returns the handle by which the node acts for itself.
+    /// Returns the node acting for itself, with full rights.
     pub(crate) fn new(inner: Arc<NodeInner>) -> Self {
         Self { inner, forwarding: ForwardingMode::default(), caller: None, modifiers: None, script_reads: None }
     }
@@ -105,7 +107,7 @@ impl Node {
         Self { forwarding, ..self.clone() }
     }
 
-    /// Returns a handle whose writes all have these modifiers.
+    /// Returns a node whose writes all have these modifiers.
     pub fn with_modifiers(&self, modifiers: WriteModifiers) -> Self {
         Self { modifiers: Some(modifiers.into()), ..self.clone() }
     }
@@ -114,7 +116,7 @@ impl Node {
         self.forwarding
     }
 
-    /// Returns how many bytes of keys and values it may hold, if that is bounded.
+    /// Returns how many bytes of keys and values this node may hold, if that is bounded.
     pub fn memory_bytes_max(&self) -> Option<u64> {
         self.inner.ctx.config.settings.memory_bytes_max
     }
@@ -128,7 +130,7 @@ impl Node {
         &self.inner.ctx.config.settings
     }
 
-    /// Returns its threads, which connections of clients share.
+    /// Returns the node's threads, which connections of clients share.
     pub fn threads(&self) -> &RuntimeHandlePool {
         &self.inner.ctx.io.threads
     }

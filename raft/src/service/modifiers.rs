@@ -17,26 +17,29 @@ use super::Node;
 use crate::mutant::Mutant;
 use crate::node::api::{RequestError, RequestRefusal};
 
+/// What a client may add to any write: a fence, an owning session, an idempotency key, or the attempt of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteModifiers {
     /// The write is refused unless this grant of a lock still holds.
     pub fence: Option<Fence>,
-    /// The keys that it writes are deleted when this session ends.
+    /// The written keys are deleted when this session ends.
     pub session: Option<SessionId>,
     pub idempotency_key: Option<IdempotencyKey>,
     /// The write, or change of settings, is that of this attempt of a [restore](super::admin::restore).
     pub restore_attempt: Option<u64>,
 }
 
+/// A client's name for one write, by which a repeat of that write takes effect only once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
     text: Bytes,
     /// A client may use a key again with a higher number, and so needs only one for each write in flight.
     sequence: u64,
-    /// Which item of a batch it is for. Each is a request of its own.
+    /// The index of the item of a batch that the key is for. Each item is a request of its own.
     item: u32,
 }
 
+/// The refusal of an idempotency key that is empty or too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an idempotency key has 1 to {} bytes", limits::IDEMPOTENCY_KEY_BYTES_MAX)]
 pub struct InvalidIdempotencyKey;
@@ -55,7 +58,7 @@ impl IdempotencyKey {
 }
 
 impl Node {
-    /// Returns the handle for one item of a batch.
+    /// Returns a node whose idempotency key, if it has one, stands for one item of a batch.
     #[must_use]
     pub fn for_batch_item(&self, index: usize) -> Self {
         let Some(mut modifiers) = self.modifiers.as_deref().cloned() else { return self.clone() };
@@ -121,7 +124,8 @@ impl Node {
         node_bytes_max.unwrap_or(limits::IDEMPOTENCY_BYTES_DEFAULT) / shards as u64
     }
 
-    /// A request's shard knows only the keys that were used on it. The replicas here tell of most others.
+    /// Refuses an idempotency key that a replica here has seen with another request. A request's own shard knows only
+    /// the keys that were used on that shard.
     fn check_key_unused_here(&self, request: &Idempotency) -> Result<(), RequestError> {
         if 0 < request.sequence {
             return Ok(());
@@ -136,7 +140,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the handle for the writes of an attempt. Without one, the fence takes them for a client's.
+    /// Returns a node whose writes belong to an attempt of a restore. Without an attempt, the fence takes them for a
+    /// client's.
     #[must_use]
     pub fn for_restore(&self, restore_attempt: Option<u64>) -> Self {
         restore_attempt.map_or_else(
@@ -146,7 +151,7 @@ impl Node {
     }
 }
 
-/// The table of sessions holds the names of ephemeral keys.
+/// Refuses ephemeral and sequential keys that are too long for the table of sessions, which holds their names.
 fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), RequestError> {
     let suffix_bytes = if is_sequential { limits::SEQUENTIAL_SUFFIX_BYTES } else { 0 };
     if request.written_keys().all(|key| key.as_bytes().len() + suffix_bytes <= limits::KEY_BYTES_MAX) {
@@ -156,7 +161,8 @@ fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), 
     Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }))
 }
 
-/// Hashes what a repeat must have in common with a request. Keys that it watches have new revisions by then.
+/// Hashes what a repeat must have in common with a request. Conditions of `WATCH` are left out: the repeat has new
+/// revisions.
 fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers) -> u64 {
     let mut same = WriteRequest { modifiers: None, ..request.clone() };
     if let Some(options) = same.batch_options_mut() {
@@ -177,7 +183,7 @@ fn session_fingerprint(mut operation: SessionOperation) -> u64 {
     fingerprint(&WriteRequest::session(operation.into()), &RequestModifiers::default())
 }
 
-/// Whether a hash was replaced by its script depends on the node's cache.
+/// Replaces a script by its hash, since whether a call carries the text depends on the node's cache.
 fn name_script_by_hash(command: &mut KeyCommand) {
     if let KeyCommand::Call(call) = command
         && let Some(script) = call.as_script()

@@ -8,7 +8,7 @@ use super::Node;
 use crate::node::api::{RequestError, RequestRefusal};
 
 impl Node {
-    /// Returns the release that all nodes run, as far as this one knows.
+    /// Returns the release that all nodes run, as far as this node knows.
     pub fn cluster_release(&self) -> ReleaseVersion {
         self.inner.ctx.with_cluster_map(ClusterMap::release)
     }

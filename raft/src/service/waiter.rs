@@ -14,27 +14,29 @@ use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::request::ShardDestination;
 use crate::service::Node;
 
+/// Where a request can wait for a key to change: at the replica here, or only at another node.
 #[derive(Debug)]
-pub(crate) enum KeyWaitOrRedirect {
+pub(crate) enum KeyWait {
     Local(KeyWaitRegistration),
     /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
     Redirect(Redirect),
 }
 
+/// What one kind of waiting request does in [`wait_for_key`]: when it looks at its key, and what ends the wait.
 pub(super) trait KeyWaiter {
     type WaitOutcome;
 
-    /// Renews its registration at the local replica, if it wants to. Most keep the first.
+    /// Lets the waiter renew its registration at the local replica. Most waiters keep the first.
     fn renew_registration(&self, _registration: &mut Option<KeyWaitRegistration>) {}
 
-    /// Waits until it has a reason of its own to look at the key.
+    /// Waits until the waiter has a reason of its own to look at the key, such as a timer.
     async fn wait_until_next_check(&mut self, is_registered: bool);
 
-    /// Looks at the key. `None`: it goes on waiting.
+    /// Looks at the key. `None`: the wait goes on.
     async fn check(&mut self, is_woken: bool) -> Result<Option<Self::WaitOutcome>, RequestError>;
 }
 
-/// Checks whenever the key may have changed or the waiter's pause ends, until it has an outcome.
+/// Checks whenever the key may have changed or the waiter's pause ends, until the waiter has an outcome.
 pub(super) async fn wait_for_key<W: KeyWaiter>(
     mut waiter: W,
     mut registration: Option<KeyWaitRegistration>,
@@ -62,16 +64,16 @@ pub(super) async fn wait_for_key<W: KeyWaiter>(
 impl Node {
     /// Queues one request for a change of `key`. Read the key linearizably afterwards: any later
     /// change but an expiry wakes the queue.
-    pub(crate) fn register_key_wait(&self, key: &Key) -> Result<KeyWaitOrRedirect, RequestError> {
+    pub(crate) fn register_key_wait(&self, key: &Key) -> Result<KeyWait, RequestError> {
         self.enqueue_key_waiter(key, true)
     }
 
     /// Like [`Node::register_key_wait`], for many clients at once. The caller limits the number of keys.
-    pub(super) fn register_shared_key_wait(&self, key: &Key) -> Result<KeyWaitOrRedirect, RequestError> {
+    pub(super) fn register_shared_key_wait(&self, key: &Key) -> Result<KeyWait, RequestError> {
         self.enqueue_key_waiter(key, false)
     }
 
-    fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<KeyWaitOrRedirect, RequestError> {
+    fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<KeyWait, RequestError> {
         let target = self.inner.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key)));
         let refuse = |refusal: RequestRefusal| RequestError::NotApplied(refusal);
         if let Some(here) = &target.local_replica {
@@ -82,12 +84,12 @@ impl Node {
             // In this order: a replica that halts wakes those in line once, and then nobody.
             let place = here.register_key_waiter(key.clone(), is_requests);
             if here.halt_reason().is_none() {
-                return Ok(KeyWaitOrRedirect::Local(place));
+                return Ok(KeyWait::Local(place));
             }
         }
         self.inner.router.check_has_map_and_not_stopping(&target).map_err(refuse)?;
         let shard = target.shard.unwrap_or(ShardId::META);
-        let redirect = self.inner.router.redirect_target(&target).map(KeyWaitOrRedirect::Redirect);
+        let redirect = self.inner.router.redirect_target(&target).map(KeyWait::Redirect);
         redirect.ok_or_else(|| refuse(RequestRefusal::NoLeader { shard, waited_ms: 0 }))
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::service::events::watch::ChangedKeys;
 use crate::service::events::watch::tail::SILENCE_MAX;
-use crate::service::events::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap, WatchStalledError};
+use crate::service::events::watch::{OpenWatchError, PrefixWatch, WatchItem, WatchStalledError};
 use steadfast_codec::types::Database;
 
 async fn open_watch(host: &SimHost, after: Option<&str>) -> PrefixWatch {
@@ -16,10 +16,10 @@ async fn write_key(host: &SimHost, key: &str) -> String {
     format!("{} {:03} {key}", response.header.shard, response.header.applied.0)
 }
 
-fn format_watch_item(item: WatchEventOrGap) -> String {
+fn format_watch_item(item: WatchItem) -> String {
     match item {
-        WatchEventOrGap::Gap(shard) => format!("{shard} gap"),
-        WatchEventOrGap::Event(shard, event) => {
+        WatchItem::Gap(shard) => format!("{shard} gap"),
+        WatchItem::Event(shard, event) => {
             format!("{shard} {:03} {}", event.revision.0, event.key.as_bytes().escape_ascii())
         }
     }

@@ -6,7 +6,7 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy};
 use super::*;
-use crate::service::events::watch::WatchEventOrGap;
+use crate::service::events::watch::WatchItem;
 use crate::service::keys::all_keys::DeletePrefixError;
 
 /// The arguments are separated by spaces.
@@ -70,7 +70,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
         assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next().await;
-        assert!(matches!(item, Ok(Some(WatchEventOrGap::Gap(ShardId(1))))), "{item:?}");
+        assert!(matches!(item, Ok(Some(WatchItem::Gap(ShardId(1))))), "{item:?}");
         assert_eq!(changes(Some(&position)).await.unwrap().keys, None);
     });
 }

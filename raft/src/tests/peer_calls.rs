@@ -15,10 +15,10 @@ use crate::node::replicas::memory::MEMORY_BUDGET;
 use crate::replica::history::{WatchEventCursor, WatchEventPage};
 use crate::replica::scrub::STATE_HASH;
 use crate::service::events::pubsub::SubscriptionKind;
-use crate::service::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, VersionedNotifyFlags};
+use crate::service::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};
 use crate::service::events::pubsub::parts::PUBLISH;
 use crate::service::events::pubsub::survey::{PUBSUB_QUERY, PubSubQuery};
-use crate::service::events::watch::remote::{SHARD_EVENTS, ShardEventsRequest};
+use crate::service::events::watch::remote::{HistoryRequest, SHARD_EVENTS};
 use crate::service::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use crate::service::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
 use crate::service::status::probe::PROBE_HISTORY;
@@ -83,9 +83,9 @@ fn calls_for_clients_have_stable_bytes() {
     let counts = PubSubQuery::Counts { interest: SubscriptionKind::Channel, names };
     assert_bytes(PUBSUB_QUERY, &counts, &raw(""), "27 | 01 01 00 00000001 61 00000001 62 |");
 
-    let setting = VersionedNotifyFlags { version: 3, flags: NotifyFlags::parse(b"gK").unwrap() };
+    let setting = NotifySetting { version: 3, flags: NotifyFlags::parse(b"gK").unwrap() };
     assert_bytes(NOTIFY_FLAGS, &setting, &(), "2a | 0000000000000003 67 4b |");
     let page = WatchEventPage::empty(WatchEventCursor { index: 2, offset: 3 });
     let hex = "29 | 00 | 0000000000000002 00000003 0000000000000002 00000003";
-    assert_bytes(SHARD_EVENTS, &ShardEventsRequest::Head, &page, hex);
+    assert_bytes(SHARD_EVENTS, &HistoryRequest::Head, &page, hex);
 }

@@ -14,9 +14,7 @@ use steadfast_client::api::ops::text_or_base64;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::events::pubsub::{
-    MessageWithMatchedPattern, Subscriber, SubscriptionKind, SubscriptionLimitError,
-};
+use steadfast_raft::service::events::pubsub::{Delivery, Subscriber, SubscriptionKind, SubscriptionLimitError};
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
@@ -134,7 +132,7 @@ impl HttpSubscription {
     /// pass through here.
     fn dequeue_and_encode_event_head(&mut self, out: &mut Vec<u8>) -> Option<PubSubMessageRemainder> {
         let rights = self.reauthorize_subscriptions().ok()?;
-        let MessageWithMatchedPattern { message, pattern } = loop {
+        let Delivery { message, pattern } = loop {
             let next = self.subscriber.take_messages(1).first()?;
             if rights.as_ref().is_none_or(|it| it.may_receive(&next.message.channel, &next.message.payload)) {
                 break next;

@@ -9,7 +9,7 @@ use steadfast_client::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::events::watch::{OpenWatchError, PrefixWatch, WatchEventOrGap};
+use steadfast_raft::service::events::watch::{OpenWatchError, PrefixWatch, WatchItem};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::time::Instant;
 
@@ -75,14 +75,12 @@ fn watch_error_to_problem(error: OpenWatchError, node: &Node) -> Box<Problem> {
 }
 
 impl WatchEventProducer {
-    fn render(&self, item: Option<WatchEventOrGap>) -> Vec<u8> {
+    fn render(&self, item: Option<WatchItem>) -> Vec<u8> {
         let blank = WatchEvent::default();
         self.encode(match item {
             None => WatchEvent { kind: WatchEventKind::Progress, ..blank },
-            Some(WatchEventOrGap::Gap(shard)) => {
-                WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank }
-            }
-            Some(WatchEventOrGap::Event(shard, KeyEvent { key, effect, operation, revision })) => {
+            Some(WatchItem::Gap(shard)) => WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank },
+            Some(WatchItem::Event(shard, KeyEvent { key, effect, operation, revision })) => {
                 let kind = match effect {
                     KeyEffect::Put { .. } => WatchEventKind::Put,
                     KeyEffect::Deleted | KeyEffect::Emptied => WatchEventKind::Delete,

@@ -2,7 +2,7 @@
 //! `If-Match` of its PUT; the others wait for that.
 
 use steadfast_raft::service::Node;
-use steadfast_raft::service::keys::blocking::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollReadError};
+use steadfast_raft::service::keys::blocking::{FillPolicy, FillRead, LongPollReadError};
 
 use super::wait::LongPoll;
 use crate::listener::DrainSignal;
@@ -12,14 +12,14 @@ use crate::listener::DrainSignal;
 pub(super) struct GetOrLeaseParams {
     /// The key, and how long to wait for another client's fetch.
     pub(super) wait: LongPoll,
-    pub(super) timing: FillLeaseAndStaleDurations,
+    pub(super) timing: FillPolicy,
 }
 
 pub(super) async fn get_or_acquire_fill_lease(
     node: &Node,
     fetch: &GetOrLeaseParams,
     mut draining: DrainSignal,
-) -> Result<GetOrLeaseResult, LongPollReadError> {
+) -> Result<FillRead, LongPollReadError> {
     node.keys().get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait_for_drain_or_client_eof()).await
 }
 
@@ -59,10 +59,10 @@ mod tests {
     }
 
     /// Requests a key with this stale period, in seconds.
-    async fn request_lease(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> GetOrLeaseResult {
+    async fn request_lease(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> FillRead {
         let (versions, wait_max, timeout) = (ReadPreconditions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] = [revalidate_s, error_s].map(Duration::from_secs);
-        let timing = FillLeaseAndStaleDurations { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
+        let timing = FillPolicy { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
         let fetch = GetOrLeaseParams { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
         let phase = watch::Sender::default();
         let draining = DrainSignal::new(phase.subscribe(), None);

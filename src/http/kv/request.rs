@@ -17,7 +17,7 @@ use steadfast_client::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
-use steadfast_raft::service::keys::blocking::FillLeaseAndStaleDurations;
+use steadfast_raft::service::keys::blocking::FillPolicy;
 use steadfast_state::entry::request::Predicate;
 
 use super::condition::{self, ReadPreconditions};
@@ -113,7 +113,7 @@ fn bad_wait_error(detail: String) -> Box<Problem> {
 fn parse_fill_lease_durations(
     query: &QueryParams<'_>,
     consistency: ReadConsistency,
-) -> Result<Option<FillLeaseAndStaleDurations>, Box<Problem>> {
+) -> Result<Option<FillPolicy>, Box<Problem>> {
     let of = |name: QueryParam| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
         let ms = duration::parse_ms(text).map_err(|error| bad_lease_error(format!("{}: {error}", name.as_str())))?;
@@ -140,7 +140,7 @@ fn parse_fill_lease_durations(
         return Err(bad_lease_error("a lease must be between 1ms and 1h".to_owned()));
     }
     let (stale_while_revalidate, stale_if_error) = (revalidate.unwrap_or_default(), error.unwrap_or_default());
-    Ok(Some(FillLeaseAndStaleDurations { lease, stale_while_revalidate, stale_if_error }))
+    Ok(Some(FillPolicy { lease, stale_while_revalidate, stale_if_error }))
 }
 
 fn bad_lease_error(detail: String) -> Box<Problem> {
@@ -620,7 +620,7 @@ mod tests {
         };
         assert_eq!(fetch.wait.wait_max, Duration::from_secs(3));
         let [lease, stale_while_revalidate, stale_if_error] = [10, 0, 60].map(Duration::from_secs);
-        assert_eq!(fetch.timing, FillLeaseAndStaleDurations { lease, stale_while_revalidate, stale_if_error });
+        assert_eq!(fetch.timing, FillPolicy { lease, stale_while_revalidate, stale_if_error });
         for bad in [
             "lease=1s",
             "stale_if_error=1s",

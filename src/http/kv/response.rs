@@ -24,7 +24,7 @@ use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ResponseHeader, ShardResponse, ValueOrType,
 };
-use steadfast_raft::service::keys::blocking::GetOrLeaseResult;
+use steadfast_raft::service::keys::blocking::FillRead;
 use steadfast_raft::service::keys::large_replies::ReplyStream;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
@@ -111,8 +111,8 @@ pub(super) fn long_poll_response(answer: ShardResponse<Option<FoundKey>>, versio
     response
 }
 
-pub(super) fn fill_lease_read_response(answer: GetOrLeaseResult, versions: &ReadPreconditions) -> Response {
-    let GetOrLeaseResult { read, lease, stale } = answer;
+pub(super) fn fill_lease_read_response(answer: FillRead, versions: &ReadPreconditions) -> Response {
+    let FillRead { read, lease, stale } = answer;
     let mut response = long_poll_response(read, versions);
     let headers = response.headers_mut();
     if let Some(Revision(revision)) = lease {

@@ -14,15 +14,16 @@ use crate::backup::{BackupBlock, BackupEncoder, BackupHeader};
 use crate::node::api::RequestError;
 use crate::service::keys::views::{BackupView, ViewError};
 
-/// For the views that are not being read yet.
+/// How often the views of shards that are not being read yet are kept alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The bytes of a backup file, produced on demand from views of all shards as of one instant.
 #[derive(Debug)]
 pub struct BackupStream {
     encoder: BackupEncoder,
     /// Blocks that come before any more content.
     due: VecDeque<BackupBlock>,
-    /// The first is being read.
+    /// The views of the shards that are not complete yet. The first is being read.
     views: VecDeque<BackupView>,
     kept_alive_at: Instant,
 }
@@ -57,7 +58,7 @@ impl Admin<'_> {
         }
     }
 
-    /// Records that a backup is safely stored, which only its client knows.
+    /// Records that a backup is safely stored, which only the client that took it knows.
     pub async fn record_backup(self, taken_at: LogTime, deadline: Instant) -> Result<(), RequestError> {
         self.node.check_release_0_3(deadline).await?;
         // A time in the future would hide all later backups.
@@ -67,7 +68,7 @@ impl Admin<'_> {
 }
 
 impl BackupStream {
-    /// Returns the next bytes of the file. `None`: it is complete.
+    /// Returns the next bytes of the backup file. `None`: the file is complete.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, ViewError> {
         if KEEP_ALIVE_INTERVAL < self.kept_alive_at.elapsed() {
             try_join_all(self.views.iter().skip(1).map(BackupView::keep_alive)).await?;

@@ -44,7 +44,7 @@ impl Admin<'_> {
         self.inner.bootstrap.init_cluster(request, deadline).await
     }
 
-    /// Plans a request without beginning it. `planned`: as in [`Admin::begin_membership_change`].
+    /// Plans a change of membership without beginning it. `planned`: as in [`Admin::begin_membership_change`].
     pub async fn plan_membership_change(
         self,
         asked: &MembershipChangeRequest,
@@ -55,8 +55,8 @@ impl Admin<'_> {
         Ok(plan)
     }
 
-    /// Begins a request if its plan is safe. `by`: who asks, and why. `planned`: the version of the
-    /// map whose plan the operator saw; on any other version nothing begins.
+    /// Begins a change of membership if its plan is safe. `by`: who asks, and why. `planned`: the version of the map
+    /// whose plan the operator saw; on any other version nothing begins.
     pub async fn begin_membership_change(
         self,
         asked: &MembershipChangeRequest,

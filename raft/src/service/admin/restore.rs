@@ -28,17 +28,18 @@ use super::Admin;
 use crate::node::api::{RequestError, RequestRefusal};
 use crate::service::settings::send_to_data_shards;
 
-/// What an abandoned restore leaves: it is over, and of no backup.
+/// The record that an abandoned restore leaves: complete, and of no backup.
 const ABANDONED: RestoreRecord = RestoreRecord { backup: 0, is_complete: true };
 /// The holder of the fence while a restore is being abandoned.
 const ABANDONING_HOLDER: u64 = u64::MAX;
 const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
+/// A client's request to begin restoring a backup, or to begin a new attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoreStart {
     /// The checksum of the backup's file.
     pub backup: u64,
-    /// The highest revision of its shards.
+    /// The highest revision among the backup's shards.
     pub revision: Revision,
     pub holder: u64,
     /// Whether this holder only wants a new attempt, to shut out its own requests whose outcome is unknown.
@@ -72,6 +73,7 @@ impl ClusterSettings {
     }
 }
 
+/// Why a restore cannot start or finish.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     #[error("the cluster is not empty: it has {0}")]
@@ -169,7 +171,7 @@ impl Admin<'_> {
         self.replace_namespaces(&NamespaceTable::default(), deadline).await
     }
 
-    /// Replaces the cluster's settings, and opens it. Idempotent.
+    /// Replaces the cluster's settings by the backup's, and opens the cluster to clients. Idempotent.
     pub async fn finish_restore(
         self,
         backup: u64,
@@ -196,7 +198,8 @@ impl Admin<'_> {
         Ok(())
     }
 
-    /// Opens a cluster whose restore has not ended, with the keys that it has. Returns whether there was one.
+    /// Opens a cluster whose restore has not ended, with the keys restored so far. Returns whether a restore was
+    /// unfinished.
     pub async fn abandon_restore(self, deadline: Instant) -> Result<bool, RequestError> {
         let attempt = loop {
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
@@ -226,7 +229,7 @@ impl Admin<'_> {
         Ok(true)
     }
 
-    /// Returns whether shard 0 has taken this fence. Either way, all shards then have the one that it has.
+    /// Returns whether shard 0 has taken this fence. Either way, all shards then have the fence of shard 0.
     async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
         let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreFence(fence), deadline).await?;
         let current = if is_taken { fence } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_fence) };

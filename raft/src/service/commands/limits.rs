@@ -25,7 +25,8 @@ impl Commands<'_> {
         self.request_limits_at(self.node.cluster_release())
     }
 
-    /// Returns them for a value of `bytes`. If that needs the settings, a new cluster gets time to record its release.
+    /// Returns the limits for a value of `bytes`. If the value needs the settings, a new cluster gets time to record
+    /// its release.
     pub async fn request_limits_for(self, bytes: usize, deadline: Instant) -> RequestLimits {
         if (limits::VALUE_BYTES_MAX + 1..=self.node.tuning().request_limits.import_line_bytes_max()).contains(&bytes)
             && self.node.cluster_id().is_some()

@@ -17,7 +17,7 @@ pub(super) mod scripts;
 pub const CROSSSLOT: Failure =
     Failure::from_static(FailureKind::CrossSlot, "Keys in request don't hash to the same slot");
 
-/// Parses and checks Redis calls, tells which shards they need, and caches their scripts. It changes no key.
+/// Parses and checks Redis calls, tells which shards they need, and caches their scripts. None of this changes a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Commands<'a> {
     node: &'a Node,

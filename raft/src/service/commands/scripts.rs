@@ -42,13 +42,16 @@ const SHARED_BYTES_MAX: usize = 1 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 100;
 const SHA1_HEX_BYTES: usize = 40;
 
+/// The source of a Lua script, as a node keeps it for `EVALSHA`.
 #[derive(Clone, Debug)]
 pub(crate) struct CachedScript {
-    /// Whether `SCRIPT LOAD` brought it. Its client may never send the text again, so others are evicted first.
+    /// Whether `SCRIPT LOAD` brought the script. Its client may never send the text again, so other scripts are evicted
+    /// first.
     is_loaded: bool,
     text: Bytes,
 }
 
+/// What a node asks of a peer's script cache.
 #[derive(Debug)]
 pub(crate) enum ScriptRequest {
     Store(CachedScript),
@@ -59,12 +62,14 @@ pub(crate) enum ScriptRequest {
 layout!(struct CachedScript { is_loaded, text });
 layout!(enum ScriptRequest, "request about scripts" { 0 => Store(script), 1 => Fetch(hash), 2 => Flush });
 
+/// A node's Lua scripts by their SHA-1, bounded in bytes. The least recently used are evicted.
 #[derive(Debug, Default)]
-pub(crate) struct ScriptCache(Mutex<ScriptCacheState>);
+pub(crate) struct ScriptCache(Mutex<ScriptTable>);
 
+/// The contents of a [`ScriptCache`], under its lock.
 #[derive(Debug, Default)]
-struct ScriptCacheState {
-    /// By hash, with the count of uses at their last one.
+struct ScriptTable {
+    /// The scripts by hash, each with the value that `uses` had at its last use.
     scripts: BTreeMap<Bytes, (u64, CachedScript)>,
     /// The hashes in the order of eviction: by `is_loaded`, then by last use.
     eviction_order: BTreeMap<(bool, u64), Bytes>,
@@ -72,7 +77,7 @@ struct ScriptCacheState {
     bytes: usize,
 }
 
-impl ScriptCacheState {
+impl ScriptTable {
     fn get(&mut self, hash: &[u8]) -> Option<CachedScript> {
         let (used, script) = self.scripts.get_mut(&hash.to_ascii_lowercase()[..])?;
         let hash = self.eviction_order.remove(&(script.is_loaded, *used)).expect("each script has its place");
@@ -117,7 +122,7 @@ impl ScriptCache {
     }
 
     fn clear(&self) {
-        *self.0.lock() = ScriptCacheState::default();
+        *self.0.lock() = ScriptTable::default();
     }
 
     /// Returns the script that a peer fetches, if the cache has it, and nothing for the other requests.
@@ -158,7 +163,7 @@ impl Commands<'_> {
         hash.len() == SHA1_HEX_BYTES && self.inner.scripts.0.lock().get(hash).is_some()
     }
 
-    /// Copies those of the scripts that this node lacks from its peers. Call it before parsing an `EVALSHA`.
+    /// Copies from the peers each of these scripts that this node lacks. Call this before parsing an `EVALSHA`.
     pub async fn fetch_scripts(self, hashes: &[Bytes]) {
         let deadline = Instant::now() + PEER_TIMEOUT;
         for hash in hashes.iter().filter(|hash| hash.len() == SHA1_HEX_BYTES) {
@@ -229,7 +234,7 @@ mod tests {
 
     #[test]
     fn script_cache_evicts_the_least_recently_used_and_loaded_scripts_last() {
-        let mut cache = ScriptCacheState::default();
+        let mut cache = ScriptTable::default();
         let text = Bytes::from(vec![0; limits::SCRIPTS_BYTES_MAX / 4]);
         let script = |is_loaded| CachedScript { is_loaded, text: text.clone() };
         for (hash, is_loaded, is_news) in

@@ -20,6 +20,7 @@ use crate::node::api::{RequestError, RequestRefusal};
 use crate::routing::write::KeylessWriteRequest;
 use crate::sys::runtime;
 
+/// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeletePrefixResult {
     pub deleted: u64,
@@ -27,6 +28,7 @@ pub struct DeletePrefixResult {
     pub complete: bool,
 }
 
+/// Why a deletion by prefix failed, and whether some keys may be gone nevertheless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeletePrefixError {
     /// No step was applied.
@@ -38,8 +40,8 @@ pub enum DeletePrefixError {
 }
 
 impl Keys<'_> {
-    /// Deletes the keys with `prefix` of one database, or else of all, in one commit. While a node still runs 0.2
-    /// it takes many, until no key is left or the deadline is near.
+    /// Deletes the keys with `prefix` of one database, or else of all, in one commit. While a node still runs 0.2,
+    /// commits follow each other until no key is left or the deadline is near.
     pub async fn delete_prefix(
         self,
         db: Option<Database>,
@@ -169,13 +171,14 @@ impl Keys<'_> {
         Ok(None)
     }
 
-    /// Returns where calls about all keys go: to shard 0, which runs them on all others at one instant, if it may.
+    /// Returns the shards that calls about all keys go to. Where commits may cross shards, that is only shard 0, which
+    /// runs the calls on all others at one instant.
     fn destinations_for_all_keys(self) -> Result<Vec<ShardId>, RequestRefusal> {
         let shards = self.all_or_locally_led_shards()?;
         Ok(if 1 < shards.len() && self.node.commands().allows_cross_slot() { vec![ShardId::META] } else { shards })
     }
 
-    /// Runs keyless calls atomically on one shard, or through shard 0 on all. It does not check permissions.
+    /// Runs keyless calls atomically on one shard, or through shard 0 on all. Permissions are not checked.
     async fn run_on_shard(
         self,
         shard: ShardId,

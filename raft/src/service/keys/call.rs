@@ -59,7 +59,7 @@ impl Keys<'_> {
         Ok(response?.map(|it| it.into_call_replies().expect("it has no conditions")))
     }
 
-    /// Reads a key linearizably, and returns the condition that it stays as it is.
+    /// Reads a key linearizably, and returns the condition that the key stays as it is.
     pub async fn read_unchanged_condition(self, key: Key, deadline: Instant) -> Result<Condition, RequestError> {
         let read = self.get(key.clone(), ReadConsistency::Linearizable, deadline).await?;
         let revision = read.body.map_or(Revision(0), |found| found.revision);
@@ -67,8 +67,8 @@ impl Keys<'_> {
         Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
     }
 
-    /// Runs calls as `EXEC` does: not at all if a watched key has changed, even if it was changed back. A limit
-    /// [undoes](WriteResult::Undone) them all.
+    /// Runs calls as `EXEC` does: not at all if a watched key has changed, even if it was changed back. Exceeding a
+    /// limit [undoes](WriteResult::Undone) all calls.
     pub async fn exec_transaction(
         self,
         watched: Vec<Condition>,
@@ -78,7 +78,8 @@ impl Keys<'_> {
         Ok(self.write(transaction_of(watched, calls), deadline).await?.body)
     }
 
-    /// Does the same within the ordinary limit on replies, for a caller that can send the calls one by one instead.
+    /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit: the caller can then send them
+    /// one by one.
     pub async fn run_calls_or_undo(
         self,
         calls: Vec<RedisCall>,

@@ -1,4 +1,4 @@
-//! The cursors of `SCAN`: numbers that stand for the position of a [`ClusterKeyIterator`], valid on any node.
+//! The cursors of `SCAN`: numbers that stand for the position of a [`KeyWalk`], valid on any node.
 //!
 //! Clients parse a cursor as a number, some as a double, so it cannot hold a key. It holds the
 //! shard and a hash of the key at which the walk resumes. A node finds that key
@@ -23,7 +23,7 @@ use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout, limits};
 use steadfast_state::commands::key::cursors::ScanCursorCodec;
 
 use super::Keys;
-use super::walk::ClusterKeyIterator;
+use super::walk::KeyWalk;
 use crate::node::api::{ListedKey, RequestError};
 use crate::transport::call::PeerCall;
 use crate::transport::frame::PeerRequestKind;
@@ -39,6 +39,7 @@ pub(crate) struct ResumeKey(pub(crate) Option<Bytes>);
 
 layout!(struct ResumeKey { 0: OptionalValueCodec(KeyNameCodec) });
 
+/// Why `SCAN` cannot go on from a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScanCursorError {
     /// The cursor stands for no position that can be found.
@@ -77,7 +78,7 @@ impl Keys<'_> {
     /// Moves a walk to the position that a cursor stands for.
     async fn seek_to_cursor(
         self,
-        walk: &mut ClusterKeyIterator,
+        walk: &mut KeyWalk,
         numbering: &ScanCursorCodec,
         cursor: u64,
     ) -> Result<(), ScanCursorError> {

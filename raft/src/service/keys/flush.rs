@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Keys<'_> {
-    /// Returns the log time of shard 0 or, until this node has learnt that, its wall clock.
+    /// Returns the log time of shard 0 or, until this node has learnt that, the wall clock.
     pub fn cluster_time(self) -> LogTime {
         let meta = self.inner.replicas.get(ShardId::META);
         meta.and_then(|meta| meta.time().estimate()).unwrap_or_else(|| LogTime(self.node.wall_ms()))
@@ -72,7 +72,7 @@ impl Keys<'_> {
         ended.or(Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Locks })))
     }
 
-    /// Does the same for a read, unless that may be stale.
+    /// Makes a read wait while a flush is due and has not run, unless the read may be stale.
     pub(super) async fn wait_for_due_flush_to_read(
         self,
         consistency: ReadConsistency,
@@ -81,7 +81,8 @@ impl Keys<'_> {
         if let ReadConsistency::Stale { .. } = consistency { Ok(()) } else { self.wait_for_due_flush(deadline).await }
     }
 
-    /// Runs the flush at its time, if this node leads shard 0 by then, and again until that succeeds.
+    /// Runs the flush that is scheduled for `time`, if this node leads shard 0 by then, and retries until the flush
+    /// succeeds.
     async fn flush_at(self, time: LogTime) {
         loop {
             let meta = self.inner.replicas.get(ShardId::META).filter(Shard::is_leader);
@@ -107,7 +108,7 @@ impl Keys<'_> {
     }
 
     /// Returns how far the log time of a key's shard is ahead of the wall clock, by which deadlines enter and leave the
-    /// cluster. It is 0 unless clocks are or were wrong. Without a replica of that shard, shard 0 stands in.
+    /// cluster. The lead is 0 unless clocks are or were wrong. Without a replica of that shard, shard 0 stands in.
     pub fn log_time_lead_ms(self, key: &[u8]) -> i64 {
         let shard = self.inner.ctx.routing_table().shard_for_slot(Slot::for_key_bytes(key));
         let replica = shard.into_iter().chain([ShardId::META]).find_map(|shard| self.inner.replicas.get(shard));

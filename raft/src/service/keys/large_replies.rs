@@ -31,21 +31,21 @@ use super::views::{ReplyView, ShardQuery, ViewError};
 use crate::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use crate::replica::read::paged::PagedQuery;
 
-/// Most writes of a node that run with the higher limit at the same time.
+/// Most writes of a node that run at the same time with a raised limit on their replies.
 const LARGE_WRITES_MAX: usize = 2;
 /// Pause between checks whether clients have read enough.
 const UNREAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What large replies wait for at the node that their clients reached.
+/// Bounds the memory of a node's oversized replies, by making the requests that have them take turns.
 #[derive(Debug)]
 pub(crate) struct LargeReplyTurns {
     writes: Semaphore,
     unread_bytes: Arc<AtomicUsize>,
-    /// Held while a reply opens several views: only its first at each node waits for memory.
+    /// Held while a reply opens several views: only the reply's first view at each node waits for memory.
     opening: Mutex<()>,
 }
 
-/// A reply that is read a page at a time. Dropping it frees its views.
+/// A reply that is too large for memory, read a page at a time. Dropping the stream frees its views.
 #[derive(Debug)]
 pub struct ReplyStream {
     views: Vec<ReplyView>,
@@ -54,6 +54,7 @@ pub struct ReplyStream {
     depth: usize,
 }
 
+/// Where the next parts of a [`ReplyStream`] come from.
 #[derive(Debug)]
 enum ReplyStep {
     Part(ReplyPart),
@@ -67,7 +68,7 @@ enum ReplyStep {
 /// A key of an `MGET` that spans shards.
 #[derive(Debug)]
 pub enum MgetItem {
-    /// Its value was read already.
+    /// The key's value was read already.
     Read(RedisReply),
     Unread(Bytes),
 }
@@ -79,8 +80,8 @@ impl Default for LargeReplyTurns {
 }
 
 impl<'a> Keys<'a> {
-    /// Returns where the protocols count the bytes of unread replies that exceed their budgets. While those are many,
-    /// writes with large replies wait.
+    /// Returns where the protocols count the bytes of unread replies that exceed their budgets. While that count is
+    /// high, writes with large replies wait.
     pub fn unread_reply_bytes(self) -> Arc<AtomicUsize> {
         Arc::clone(&self.inner.large_replies.unread_bytes)
     }
@@ -199,8 +200,8 @@ impl<'a> Keys<'a> {
         Ok(ReplyStream::new(views, steps))
     }
 
-    /// Lists the keys that match a pattern, those of a shard as of one instant: all, or without forwarding those led
-    /// here.
+    /// Lists the keys that match a pattern, each shard as of one instant. Without forwarding, only shards led here are
+    /// listed.
     pub async fn stream_keys(self, db: Database, pattern: Bytes, deadline: Instant) -> Result<ReplyStream, Failure> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, literal_prefix(&pattern));
         let prefixes = prefixes.map_err(|denied| Failure::new(FailureKind::NoPermission, denied.to_string()))?;
@@ -213,7 +214,7 @@ impl<'a> Keys<'a> {
         Ok(ReplyStream::new(views, [begin].into_iter().chain(keys).chain([ReplyStep::Part(ReplyPart::End)])))
     }
 
-    /// Opens replies that are lists. Returns them at their first items, and their lengths.
+    /// Opens replies that are lists. Returns their views, each at its first item, and the lengths of the lists.
     async fn open_lists(
         self,
         queries: Vec<ShardQuery>,

@@ -40,19 +40,19 @@ mod upload;
 pub mod views;
 pub mod walk;
 
-/// The first attempt may have used up the time, if the request had to be uploaded.
+/// The least time for a write's second attempt: the first may have used it all, if the request had to be uploaded.
 const SECOND_ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// What becomes of a batch whose replies exceed [`limits::REPLY_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LargeReply {
-    /// It runs again with a higher limit.
+    /// The batch runs again with a higher limit.
     Allowed,
-    /// It stays undone, because its caller can send smaller batches.
+    /// The batch stays undone, because the caller can send smaller ones.
     Refused,
 }
 
-/// Reads and writes keys, with the rights and modifiers of the [`Node`] that it came from.
+/// Reads and writes keys, with the rights and modifiers of the [`Node`] that lent this handle.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys<'a> {
     node: &'a Node,
@@ -88,7 +88,7 @@ impl Keys<'_> {
     ///
     /// # Panics
     ///
-    /// If it names no key.
+    /// If the request names no key.
     pub fn write(
         self,
         request: impl BorrowMut<WriteRequest>,
@@ -191,7 +191,8 @@ impl Keys<'_> {
         }
     }
 
-    /// Makes the response to a single command, which only its modifiers took across shards, that of its key's shard.
+    /// Rewrites the response to a single command that only its modifiers took across shards, as if the key's shard had
+    /// answered.
     fn restore_single_shard_response(self, request: &WriteRequest, response: &mut ShardResponse<WriteResult>) {
         let header = &mut response.header;
         header.shard = request.slot().and_then(self.node.commands().slot_to_shard_fn()).unwrap_or(header.shard);
@@ -226,7 +227,7 @@ impl Keys<'_> {
         }
     }
 
-    /// Reports what scripts were denied, publishes their messages, and removes those from their replies.
+    /// Reports what scripts were denied, publishes their messages, and removes the messages from the replies.
     async fn publish_script_messages(self, result: &mut WriteResult) {
         let WriteResult::Executed { results, .. } = result else { return };
         for result in results {
@@ -243,7 +244,7 @@ impl Keys<'_> {
         }
     }
 
-    /// Returns the shards for a request about all keys: all, or without forwarding those led here.
+    /// Returns the shards for a request about all keys: all shards, or without forwarding the shards led here.
     fn all_or_locally_led_shards(self) -> Result<Vec<ShardId>, RequestRefusal> {
         let mut shards = self.inner.replicas.all_data_shard_ids_in_cluster()?;
         if self.node.forwarding != ForwardingMode::Proxy {

@@ -25,9 +25,9 @@ use crate::replica::read::scan::{KeyScanRangeAndLimits, ListedKey, ShardScanPage
 use crate::routing::read::ShardKeyScanRequest;
 
 impl Keys<'_> {
-    /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `bytes_max`. A stale page is no older
-    /// than `seen`, the previous page's source. A user's listing covers only the prefixes that it
-    /// may read, so that no cursor reveals other keys.
+    /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `bytes_max`. A stale page is no older than `seen`, the
+    /// previous page's source. A user's listing covers only the prefixes that the user may read, so that no cursor
+    /// reveals other keys.
     pub async fn list_keys(
         self,
         scan: KeyScanRangeAndLimits,
@@ -87,7 +87,7 @@ impl Keys<'_> {
         Ok(granted.unwrap_or_else(|| vec![Bytes::copy_from_slice(prefix)]))
     }
 
-    /// Lists keys of one shard. It does not check permissions.
+    /// Lists keys of one shard. Permissions are not checked.
     pub(crate) async fn scan_shard(
         self,
         shard: ShardId,
@@ -100,7 +100,7 @@ impl Keys<'_> {
         Box::pin(self.inner.router.route_and_serve_with_retries(&request, self.node.forwarding, deadline)).await
     }
 
-    /// Returns a page that ends before any sequential key that it would skip.
+    /// Returns a page that ends before any sequential key that the listing would otherwise skip.
     async fn fetch_page(
         self,
         scan: KeyScanRangeAndLimits,
@@ -181,7 +181,7 @@ fn nth_smallest_key(scanned: &[ShardResponse<ShardScanPage>], n: usize) -> Optio
     Some(keys.select_nth_unstable_by(index, |one, other| one.key.cmp(&other.key)).1.key.clone())
 }
 
-/// Makes a stale read at least as new as an earlier one.
+/// Returns a consistency by which a stale read is at least as new as the earlier read `seen`.
 fn at_least_as_new_as(consistency: ReadConsistency, seen: Option<&ResponseHeader>) -> ReadConsistency {
     match consistency {
         ReadConsistency::Stale { max_staleness, min_applied } => {

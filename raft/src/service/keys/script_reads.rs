@@ -12,8 +12,10 @@ use steadfast_state::entry::request::WriteRequest;
 use super::Keys;
 use crate::service::Node;
 
+/// Takes a script's call and the keys that the script has read. `None`: the keys are unknown.
 type ReportFn = dyn Fn(&RedisCall, Option<Vec<Bytes>>) + Send + Sync;
 
+/// Is told which keys each of a client's scripts has read, so that the client's cache can track them.
 #[derive(Clone)]
 pub(crate) struct ScriptReadsListener(Arc<ReportFn>);
 
@@ -24,8 +26,8 @@ impl fmt::Debug for ScriptReadsListener {
 }
 
 impl Node {
-    /// Returns a handle that calls `report` for each script that has not failed, before its reply is returned. `None`
-    /// in place of the keys: they are unknown.
+    /// Returns a node that calls `report` for each script that has not failed, before the script's reply is returned.
+    /// `None` in place of the keys: they are unknown.
     pub fn reporting_script_reads(
         &self,
         report: impl Fn(&RedisCall, Option<Vec<Bytes>>) + Send + Sync + 'static,
@@ -35,7 +37,8 @@ impl Node {
 }
 
 impl Keys<'_> {
-    /// A reply with an idempotency key is recorded, and when it is repeated its reads may be long out of date.
+    /// Whether the leader is to report the reads of a request's scripts. Not with an idempotency key: the reply is
+    /// recorded, and a repeat would report reads that are long out of date.
     pub(super) fn asks_for_script_reads(self, request: &WriteRequest) -> bool {
         self.node.script_reads.is_some()
             && request.has_scripts()
@@ -43,7 +46,7 @@ impl Keys<'_> {
             && ReleaseVersion::V0_4 <= self.node.cluster_release()
     }
 
-    /// Reports the reads of a request's scripts, and removes them from their replies.
+    /// Reports the keys that a request's scripts have read, and removes those keys from the replies.
     pub(super) fn report_script_reads(self, request: &WriteRequest, result: &mut WriteResult) {
         let (Some(listener), WriteResult::Executed { results, .. }) = (&self.node.script_reads, result) else { return };
         for (call, result) in request.calls().zip(results).filter(|(call, _)| call.is_lua()) {

@@ -21,11 +21,11 @@ use crate::sys::runtime;
 
 /// A shard stages this many of the largest requests, so that one whose sender is gone does not hold up the next.
 const STAGED_REQUESTS_MAX: usize = 2;
-/// Pause before asking a shard for room again.
+/// Pause before asking a shard again for room for an upload.
 const ROOM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Time that a commit gets for each argument, besides the request's timeout: a million take seconds to apply.
 const COMMIT_TIME_PER_ARG: Duration = Duration::from_micros(10);
-/// Longest wait for a discard. What it misses expires.
+/// Longest wait for the discard of an upload. Pieces that are not discarded expire.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(200);
 
 const NO_ROOM: RequestError =
@@ -64,8 +64,8 @@ impl<'a> Keys<'a> {
         result
     }
 
-    /// Checks the limits for a request of this size. If it exceeds an entry, returns a permit: those bound the copies
-    /// here, and what this node has others keep.
+    /// Checks the limits for a request of `bytes`. If the request exceeds an entry, returns a permit for its bytes:
+    /// permits bound the copies at this node, and the pieces that it has other nodes keep.
     pub(super) async fn admit_large_request(
         self,
         request: &WriteRequest,
@@ -81,7 +81,7 @@ impl<'a> Keys<'a> {
         Ok(Some(timeout_at(deadline, permit).await.or(Err(NO_ROOM))?.expect("nothing closes it")))
     }
 
-    /// Checks the size of a request and of its values. Those of calls were checked when they were parsed.
+    /// Checks the size of a request and of its values. The values in calls were checked when they were parsed.
     fn check_limits(self, request: &WriteRequest, bytes: usize) -> Result<(), String> {
         let RequestLimits { value_bytes_max, request_bytes_max, .. } = self.node.commands().request_limits();
         let stored = request.all_commands().filter_map(|command| match command {

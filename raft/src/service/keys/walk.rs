@@ -16,15 +16,16 @@ use crate::node::api::{
 use crate::node::elapsed_ms;
 use crate::service::Node;
 
+/// An iteration over the keys with a prefix, one shard after another, as `SCAN` does it.
 #[derive(Clone, Debug)]
-pub struct ClusterKeyIterator {
+pub struct KeyWalk {
     node: Node,
     db: Database,
-    /// The shards that it covers, ascending.
+    /// The shards that the walk covers, ascending.
     pub(crate) shards: Vec<ShardId>,
-    /// The parts of its prefix that the caller may list, ascending and disjoint.
+    /// The parts of the walk's prefix that the caller may list, ascending and disjoint.
     prefixes: Vec<Bytes>,
-    /// The current one of `shards`, and of `prefixes`.
+    /// The index of the shard that is being read.
     shard_index: usize,
     prefix_index: usize,
     /// The least key of the current shard that has not been returned.
@@ -32,13 +33,13 @@ pub struct ClusterKeyIterator {
 }
 
 impl Keys<'_> {
-    /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
-    pub async fn iterate_keys(self, db: Database, prefix: &[u8]) -> Result<ClusterKeyIterator, RequestError> {
+    /// Starts to iterate over the keys with `prefix`. Without forwarding, only shards led here are covered.
+    pub async fn iterate_keys(self, db: Database, prefix: &[u8]) -> Result<KeyWalk, RequestError> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, db, prefix)?;
         if self.node.forwarding != ForwardingMode::Proxy {
             self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
         }
-        Ok(ClusterKeyIterator {
+        Ok(KeyWalk {
             // A shard whose leader moves away during a page is still read.
             node: self.node.with_forwarding(ForwardingMode::Proxy),
             shards: self.all_or_locally_led_shards().map_err(RequestError::NotApplied)?,
@@ -70,8 +71,8 @@ impl Keys<'_> {
     }
 }
 
-impl ClusterKeyIterator {
-    /// Returns the shard and the key at which it resumes. `None`: it is complete.
+impl KeyWalk {
+    /// Returns the shard and the key at which the walk resumes. `None`: the walk is complete.
     pub fn position(&self) -> Option<(ShardId, &Bytes)> {
         Some((*self.shards.get(self.shard_index)?, &self.from))
     }

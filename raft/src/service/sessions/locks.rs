@@ -26,17 +26,18 @@ use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
-use crate::service::waiter::{KeyWaitOrRedirect, KeyWaiter, is_transient, wait_for_key};
+use crate::service::waiter::{KeyWait, KeyWaiter, is_transient, wait_for_key};
 use crate::sys::runtime;
 
 /// A client that has closed its side of the connection may still read a prompt reply, as `nc -N` does. After this long
-/// it is taken to have given up, and perhaps to have gone on at another node.
+/// the client is taken to have given up, and perhaps to have gone on at another node.
 const HALF_CLOSE_PATIENCE: Duration = Duration::from_millis(500);
-/// How often the leader is asked if this node has no replica.
+/// How often a waiter for a lock asks the leader if this node has no replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same if it has one, which may be cut off from the leader.
+/// How often a waiter asks the leader although this node has a replica, which may be cut off.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
+/// How long a request about a lock may wait, and how long each of its commands may take.
 #[derive(Clone, Copy, Debug)]
 pub struct LockWait {
     pub wait_max: Duration,
@@ -44,25 +45,26 @@ pub struct LockWait {
     pub timeout: Duration,
 }
 
+/// A request to release a lock, or to leave its queue.
 #[derive(Clone, Debug)]
 pub struct LockRelease {
     pub lock: LockName,
     pub session: SessionId,
-    /// That of the grant that is meant. `None`: whatever the session holds or awaits.
+    /// The fencing token of the grant that is meant. `None`: whatever the session holds or awaits.
     pub token: Option<u64>,
 }
 
-/// Why a request cannot go on waiting.
+/// Why a request stops waiting for a lock before its time is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitEnd {
-    /// Its client is told where its session stands, and goes on elsewhere.
+    /// The client is told where its session stands, and goes on at another node.
     NodeStops,
     ClientLeft,
 }
 
 impl Sessions<'_> {
-    /// Acquires a lock. Unless it `keeps_place`, the session leaves the queue when the time is up, when the client has
-    /// left, and when this is cancelled.
+    /// Acquires a lock. Without `keeps_place`, the session leaves the queue when the time is up, when the client has
+    /// left, and when this call is cancelled.
     pub async fn acquire_lock(
         self,
         request: LockRequest,
@@ -161,12 +163,12 @@ impl Sessions<'_> {
 
     fn register_lock_wait(self, key: &Key, wait: LockWait) -> Result<Option<KeyWaitRegistration>, RequestError> {
         Ok(match (!wait.wait_max.is_zero()).then(|| self.node.register_key_wait(key)).transpose()? {
-            Some(KeyWaitOrRedirect::Local(registration)) => Some(registration),
-            Some(KeyWaitOrRedirect::Redirect(_)) | None => None,
+            Some(KeyWait::Local(registration)) => Some(registration),
+            Some(KeyWait::Redirect(_)) | None => None,
         })
     }
 
-    /// Drops a command whose client has given up: by now it could meet a later claim than the one it was meant for.
+    /// Runs a command, but drops it once its client has given up: by then it could meet a later claim than was meant.
     async fn unless_given_up<T>(
         self,
         command: impl Future<Output = Result<T, RequestError>>,
@@ -189,7 +191,8 @@ impl Sessions<'_> {
         }
     }
 
-    /// Joins the queue, and abandons the claim unless it is `kept`. A task does both, so no cancellation comes between.
+    /// Joins a lock's queue, and abandons the claim unless `kept` confirms it. A task does both, so no cancellation
+    /// comes between.
     async fn claim(
         self,
         request: LockRequest,
@@ -216,7 +219,8 @@ impl Sessions<'_> {
         replied.await.expect("the task replies, unless it has panicked")
     }
 
-    /// An unknown outcome ends it too, since to abandon a claim twice could take it from another request.
+    /// Abandons a claim, and retries through outages. An unknown outcome is not retried, since to abandon a claim twice
+    /// could take it from another request.
     async fn run_through_outages(self, request: SessionRequest<ClaimState>) {
         while let Err(error) = self.send(request.clone(), Instant::now() + limits::TIMEOUT_MAX).await {
             if !is_transient(&error) || self.inner.ctx.tasks.is_stopping() {
@@ -227,7 +231,7 @@ impl Sessions<'_> {
     }
 }
 
-/// Release 0.3 can only leave whichever place the session has, and never gives up a grant.
+/// Returns the request that leaves a lock's queue. Release 0.3 has no steps, and so never gives up a grant.
 fn leave_request(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionRequest<ClaimState> {
     if has_steps { SessionRequest::step(claim, step) } else { SessionRequest::stop_waiting(claim.lock, claim.session) }
 }
@@ -236,7 +240,7 @@ fn not_queued() -> RequestError {
     RequestError::NotApplied(RequestRefusal::Session(SessionError::NotQueued))
 }
 
-/// Abandons a claim when it is dropped, unless it was confirmed.
+/// Abandons a session's claim on a lock when dropped, unless the claim was confirmed.
 struct ClaimGuard(Option<oneshot::Sender<()>>);
 
 impl ClaimGuard {
@@ -246,6 +250,7 @@ impl ClaimGuard {
     }
 }
 
+/// Tells a request that waits for a lock when to poll, and when to stop: at its deadline, or at a [`WaitEnd`].
 struct LockTimer<'a, S> {
     wait: LockWait,
     deadline: Instant,
@@ -286,6 +291,7 @@ impl<'a, S: Future<Output = WaitEnd>> LockTimer<'a, S> {
     }
 }
 
+/// Waits until a session's claim on a lock is granted.
 struct GrantWaiter<'a, 'b, S> {
     node: &'a Node,
     claim: &'a ClaimId,
@@ -321,6 +327,7 @@ impl<S: Future<Output = WaitEnd>> KeyWaiter for GrantWaiter<'_, '_, S> {
     }
 }
 
+/// Waits until a lock's first holder has another token than `known`.
 struct HolderWaiter<'a, S> {
     node: &'a Node,
     lock: LockName,

@@ -26,6 +26,7 @@ pub use locks::{LockRelease, LockWait, WaitEnd};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionTtl(TtlMs);
 
+/// The refusal of a session's TTL that is too short or too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the TTL of a session is between {}s and {}h",

@@ -52,7 +52,7 @@ impl SessionRequest<ClaimState> {
         Self(SessionOperation::InspectClaim { lock, session }, PhantomData)
     }
 
-    /// Needs release 0.4.
+    /// Acts on one claim, and on no later claim of its session. Needs release 0.4.
     pub(super) fn step(claim: ClaimId, step: ClaimStep) -> Self {
         Self(SessionOperation::Claim { claim, step }, PhantomData)
     }
@@ -64,7 +64,7 @@ impl SessionRequest<ClaimState> {
 }
 
 impl SessionRequest<()> {
-    /// Is refused if the session has ephemeral keys.
+    /// Ends a session, but is refused if the session has ephemeral keys.
     pub(super) fn close(id: SessionId) -> Self {
         Self(SessionOperation::Close(id), PhantomData)
     }

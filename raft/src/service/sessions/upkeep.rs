@@ -17,9 +17,9 @@ use crate::replica::Shard;
 use crate::routing::request::ShardDestination;
 use crate::service::NodeInner;
 
-/// So many closes share a commit across shards.
+/// Most sessions that are closed at once, and so share a commit across shards.
 const CONCURRENT_CLOSES_MAX: usize = 128;
-/// Fewer, since each may look at a thousand keys while the commits of clients wait.
+/// Most sessions that are pruned at once: each may look at a thousand keys while the commits of clients wait.
 const CONCURRENT_PRUNES_MAX: usize = 8;
 const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const PRUNE_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ impl NodeInner {
         }
     }
 
-    /// Waits until this node leads that shard and it has sessions, for one interval at least.
+    /// Waits for one interval at least, and until this node leads the sessions' shard and there are sessions.
     async fn next_check_as_leader(&self) -> (Shard, LeaderTerm) {
         loop {
             sleep(limits::SESSION_CHECK_INTERVAL).await;
@@ -50,7 +50,7 @@ impl NodeInner {
         }
     }
 
-    /// Returns the sessions, for work that takes too long to hold the shard's lock.
+    /// Returns a clone of the table of sessions, for work that takes too long to hold the shard's lock.
     async fn next_table_as_leader(&self) -> SessionTable {
         self.next_check_as_leader().await.0.read_applied_state().state.sessions().clone()
     }
@@ -65,7 +65,8 @@ impl NodeInner {
 }
 
 impl Sessions<'_> {
-    /// Checks for expired sessions while this node leads their shard. A check is never forwarded: it vouches for its term.
+    /// Checks for expired sessions while this node leads their shard. A check is never forwarded, because it vouches
+    /// for the leader's term.
     pub(crate) async fn run_expiry_checks(self) {
         loop {
             let (_, term) = self.inner.next_check_as_leader().await;
@@ -83,8 +84,8 @@ impl Sessions<'_> {
         }
     }
 
-    /// Closes the expired sessions that have ephemeral keys, and those of deleted users. It may wait for other shards,
-    /// which the checks must not.
+    /// Closes the expired sessions that have ephemeral keys, and the sessions of deleted users. Closing may wait for
+    /// other shards, which the checks for expiry must not.
     pub(crate) async fn run_session_closing(self) {
         loop {
             let table = self.inner.next_table_as_leader().await;
@@ -124,7 +125,7 @@ impl Sessions<'_> {
         }
     }
 
-    /// After a failure, the next round finds the same work.
+    /// Runs an operation across the shards of a session's keys. After a failure, the next round finds the same work.
     async fn try_with_keys(self, operation: SessionOperation) {
         if let Err(error) = self.commit_with_keys(operation.clone(), next_deadline()).await {
             tracing::debug!(?operation, %error, "a session was left as it is");

@@ -81,7 +81,7 @@ impl Settings<'_> {
         self.inner.ctx.routing_table().cluster_map().eviction_policy()
     }
 
-    /// Returns whether it changed.
+    /// Sets the eviction policy of the cluster, and returns whether that was a change.
     pub async fn set_eviction_policy(self, policy: EvictionPolicy, deadline: Instant) -> Result<bool, RequestError> {
         self.commit_meta_command_and_wait(MetaCommand::SetEvictionPolicy(policy), deadline).await
     }
@@ -96,7 +96,7 @@ impl Settings<'_> {
         }
     }
 
-    /// Returns them with every change that was acknowledged before.
+    /// Returns users and roles with every change that was acknowledged before.
     pub async fn users_linearizable(self, deadline: Instant) -> Result<Arc<UserDirectory>, RequestError> {
         Ok(Arc::clone(self.routing_table_linearizable(deadline).await?.cluster_map().users()))
     }
@@ -161,7 +161,7 @@ impl Settings<'_> {
         Err(RequestError::NotApplied(RequestRefusal::TooStale { shard, node, staleness_ms: None }))
     }
 
-    /// Changes a setting and briefly waits for all nodes to apply it. Returns whether it changed.
+    /// Changes a setting and briefly waits for all nodes to apply it. Returns whether the setting changed.
     pub(crate) async fn commit_meta_command_and_wait(
         self,
         command: MetaCommand,
@@ -232,7 +232,8 @@ async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     }
 }
 
-/// Does the same with the fence of restores, so that no shard stays closed behind a node that failed.
+/// Copies the fence of restores to the shards led here that lack it, so that no shard stays closed behind a node that
+/// failed.
 async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
     let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
     let mut behind = inner.replicas.all();

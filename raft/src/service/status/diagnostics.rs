@@ -1,4 +1,4 @@
-//! What a [`Node`] has measured of its disk and its peers, for `steadfast doctor`.
+//! What a node has measured of its disk and its peers, for `steadfast doctor`.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use super::Status;
 use crate::replica::RaftTimers;
 use crate::transport::peer::PeerHandle;
 
+/// What a node has measured of its disk and its peers, for `steadfast doctor`.
 #[derive(Clone, Debug)]
 pub struct NodeMeasurements {
     /// How long the latest syncs of the log took, the shortest first.
@@ -23,11 +24,12 @@ pub struct NodeMeasurements {
     pub holds_upgrade: bool,
 }
 
+/// The shortest recent round trip to one peer.
 #[derive(Clone, Copy, Debug)]
 pub struct MeasuredRoundTrip {
     pub peer: NodeId,
     pub duration: Duration,
-    /// The heartbeat and the bounds of elections that it needs, if those in effect are too short.
+    /// The heartbeat and the bounds of elections that this round trip needs, if the timers in effect are too short.
     pub timers_wanted_ms: Option<[u128; 3]>,
 }
 

@@ -21,14 +21,14 @@ pub(crate) const INSPECT_HTTP: PeerCall<RawBody, RawBody> =
 pub(crate) const INSPECT_REDIS_CLIENTS: PeerCall<RawBody, RawBody> =
     PeerCall::new(PeerRequestKind::InspectRedisClients).since(ReleaseVersion::V0_4);
 
-/// An answer may take long, but a peer that is alive is heard from meanwhile.
+/// How long an inspected peer may be silent. An answer may take longer, but a live peer is heard from meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Answers a peer's question. `None`: it cannot.
+/// Answers a peer's question about this node. `None`: the question cannot be answered now.
 pub type InspectionHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
 
-/// The part of a node that a question is for.
+/// The protocol whose state a peer asks about, and which answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InspectionTopic {
     Http,
@@ -36,12 +36,12 @@ pub enum InspectionTopic {
 }
 
 impl Status<'_> {
-    /// Only the first call for a topic counts.
+    /// Sets what answers the peers' questions on a topic. Only the first call for a topic counts.
     pub fn set_inspection_handler(self, topic: InspectionTopic, handler: InspectionHandler) {
         self.inner.inspection_handlers[topic as usize].get_or_init(|| handler);
     }
 
-    /// Returns a peer's answer, or why there is none.
+    /// Asks a peer about itself. Returns the answer, or why there is none.
     pub async fn inspect_peer(self, node: NodeId, topic: InspectionTopic, question: Bytes) -> Result<Bytes, String> {
         let call = match topic {
             InspectionTopic::Http => INSPECT_HTTP,

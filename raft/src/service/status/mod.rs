@@ -45,7 +45,7 @@ impl Node {
 }
 
 impl Status<'_> {
-    /// Returns what this node knows, without asking anyone.
+    /// Returns what this node knows of the cluster's nodes and shards, without asking anyone.
     pub fn cluster(self) -> LocalClusterStatus {
         let inner = self.inner;
         let table = inner.ctx.routing_table();
@@ -251,7 +251,7 @@ impl Status<'_> {
         ]
     }
 
-    /// Returns the limit of each of those parts that has one.
+    /// Returns the limit of each part of [`Status::memory_usage_by_part`] that has one.
     pub fn memory_max_by_part(self) -> Vec<(&'static str, u64)> {
         let data_shards = self.node.local_data_shards().len() as u64;
         let history_bytes_max = self.inner.ctx.routing_table().watch_history_bytes_per_shard() as u64;

@@ -17,8 +17,8 @@ use crate::node::api::RequestError;
 use crate::service::{Node, NodeInner};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the master may be missed. A broken connection is made again by then, and a node that stops has answered
-/// the commands that it had.
+/// How long the master may be missed. By then a broken connection is made again, and a node that stops has answered its
+/// last commands.
 const ABSENCE_MAX: Duration = Duration::from_millis(300);
 
 impl Status<'_> {
@@ -27,7 +27,8 @@ impl Status<'_> {
         self.inner.ctx.routing_table().cluster_map().sentinel_master()
     }
 
-    /// Tells the peers whether this node has lost its majority. They may still hear it, and must not send clients here.
+    /// Tells the peers whether this node has lost its majority. Peers may still hear this node, and must not send
+    /// clients here.
     pub fn set_cut_off(self, is_cut_off: bool) {
         if self.inner.monitor.is_cut_off.swap(is_cut_off, Relaxed) != is_cut_off {
             self.inner.ctx.transport().trigger_status_exchange();
@@ -38,7 +39,7 @@ impl Status<'_> {
         self.inner.monitor.is_cut_off.load(Relaxed)
     }
 
-    /// Returns the next master, if one is needed and it is for this node to say.
+    /// Returns the next Sentinel master, if the present one has stopped serving and this node leads shard 0.
     fn next_sentinel_master(self) -> Option<SentinelMaster> {
         let (replicas, table) = (&self.inner.replicas, self.inner.ctx.routing_table());
         let map = table.cluster_map();

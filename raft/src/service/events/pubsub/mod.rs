@@ -37,9 +37,7 @@ mod registry;
 mod relay;
 pub(crate) mod survey;
 
-pub use registry::{
-    MessageWithMatchedPattern, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError,
-};
+pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError};
 pub use relay::PendingSubscriberCount;
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
@@ -54,6 +52,7 @@ pub(crate) struct PubSubBroker {
     order: Mutex<()>,
 }
 
+/// The refusal of a pub/sub channel whose name exceeds the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the channel's name has {bytes} bytes; it may have {}", limits::CHANNEL_BYTES_MAX)]
 pub struct ChannelNameTooLong {
@@ -72,12 +71,12 @@ impl Events<'_> {
     ///
     /// # Panics
     ///
-    /// If it is called twice.
+    /// If the budget was replaced before.
     pub fn set_channel_budget(self, budget: PubSubMemoryBudget) {
         self.inner.channels.registry.budget.set(budget).expect("it is set once");
     }
 
-    /// Returns a subscriber without subscriptions. `give_up` is called if it falls too far behind.
+    /// Returns a subscriber without subscriptions. `give_up` is called if the subscriber falls too far behind.
     pub fn new_subscriber(self, give_up: impl Fn() + Send + Sync + 'static) -> Subscriber {
         Subscriber::new(&self.inner.channels.registry, Box::new(give_up))
     }
@@ -97,8 +96,8 @@ impl Events<'_> {
         Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
     }
 
-    /// Sends a message likewise, and has the other nodes count their subscribers too, unless clients ask each node
-    /// themselves. The next message need not wait for that count.
+    /// Sends a message to all subscribers of a channel, and has the other nodes count theirs too, unless clients ask
+    /// each node themselves. The next message need not wait for that count.
     pub async fn publish_and_count(
         self,
         to: SubscriptionKind,
@@ -171,7 +170,7 @@ impl PubSubBroker {
     }
 }
 
-/// The bytes queued for all subscribers.
+/// A node's count of the bytes of messages that are queued for any subscriber or peer.
 type QueuedBytesCounter = Arc<AtomicUsize>;
 
 #[cfg(test)]
@@ -228,11 +227,10 @@ mod tests {
     /// Returns each payload, behind its pattern if there is one.
     fn drain_messages(subscriber: &mut Subscriber) -> Vec<String> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let heard =
-            subscriber.take_messages(usize::MAX).iter().map(|MessageWithMatchedPattern { message, pattern }| {
-                let pattern = pattern.as_ref().map_or_else(String::new, |it| format!("{}: ", text(it)));
-                pattern + &text(&message.payload)
-            });
+        let heard = subscriber.take_messages(usize::MAX).iter().map(|Delivery { message, pattern }| {
+            let pattern = pattern.as_ref().map_or_else(String::new, |it| format!("{}: ", text(it)));
+            pattern + &text(&message.payload)
+        });
         heard.collect()
     }
 

@@ -18,13 +18,14 @@ use super::{ChannelNameTooLong, QueuedBytesCounter};
 /// Bytes that a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 256;
 
+/// What the name in a subscription stands for: the kinds of `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum SubscriptionKind {
     Channel = 0,
-    /// All such channels whose names match this pattern.
+    /// All plain channels whose names match a pattern.
     Pattern = 1,
-    /// The shard channel of this name. It is another channel than the plain one, and patterns do not match it.
+    /// A shard channel. It differs from the plain channel of the same name, and patterns do not match it.
     ShardChannel = 2,
 }
 
@@ -56,11 +57,12 @@ pub enum SubscriptionLimitError {
     PerNode,
 }
 
+/// How much memory a node's pub/sub may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PubSubMemoryBudget {
-    /// For their subscriptions.
+    /// The most memory for the subscriptions of all clients.
     pub subscriptions_bytes: usize,
-    /// For messages that wait for them, or for other nodes.
+    /// The most memory for messages that wait for subscribers, or for other nodes.
     pub messages_bytes: usize,
 }
 
@@ -70,6 +72,7 @@ impl Default for PubSubMemoryBudget {
     }
 }
 
+/// All subscriptions at one node, and the budget of memory that they and their messages share.
 #[derive(Debug, Default)]
 pub(super) struct SubscriptionRegistry {
     subscriptions: Mutex<SubscriptionTable>,
@@ -77,30 +80,32 @@ pub(super) struct SubscriptionRegistry {
     pub(super) budget: OnceLock<PubSubMemoryBudget>,
 }
 
+/// The backlogs of some subscribers, by the subscribers' numbers.
 type SubscribersById = BTreeMap<u64, Arc<SubscriberBacklog>>;
 
+/// Who subscribes to which channels and patterns at one node.
 #[derive(Debug, Default)]
 struct SubscriptionTable {
-    /// By [`SubscriptionKind`] and name.
+    /// The subscribers, by [`SubscriptionKind`] and name.
     names: [BTreeMap<Bytes, SubscribersById>; 3],
     /// All subscribers, by number.
     all: SubscribersById,
     last: u64,
-    /// What all subscriptions take.
+    /// The memory that all subscriptions take.
     bytes: usize,
 }
 
-/// A subscriber. Dropping it ends its subscriptions.
+/// One client's subscriptions and unread messages. Dropping the subscriber ends its subscriptions.
 #[derive(Debug)]
 pub struct Subscriber {
     registry: Arc<SubscriptionRegistry>,
     backlog: Arc<SubscriberBacklog>,
-    /// By [`SubscriptionKind`].
+    /// The subscribed names, by [`SubscriptionKind`].
     names: [BTreeSet<Bytes>; 3],
-    /// What they take.
+    /// The memory that the subscriptions take.
     bytes: usize,
-    taken: Vec<MessageWithMatchedPattern>,
-    /// Rights that are known to allow all its subscriptions.
+    taken: Vec<Delivery>,
+    /// Rights that are known to allow all of this subscriber's subscriptions.
     permitted_by: Option<UserRights>,
 }
 
@@ -139,7 +144,7 @@ impl SubscriptionRegistry {
     ) -> usize {
         let count = to.len();
         for (backlog, pattern) in to {
-            backlog.push(MessageWithMatchedPattern::new(message, pattern));
+            backlog.push(Delivery::new(message, pattern));
         }
         self.drop_slowest_subscribers();
         count
@@ -221,8 +226,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Checks that its user could still make each of its subscriptions. `None` allows everything. Cheap while the
-    /// rights stay the same.
+    /// Checks that a user with `rights` could still make each of these subscriptions. `None` allows everything. Cheap
+    /// while the rights stay the same.
     pub fn reauthorize(&mut self, rights: Option<&UserRights>) -> Result<(), AccessDenied> {
         let Some(rights) = rights.filter(|it| self.permitted_by.as_ref() != Some(it)) else {
             return Ok(());
@@ -273,10 +278,10 @@ impl Subscriber {
         self.backlog.len()
     }
 
-    /// Takes about `bytes` of messages. Those taken before must have been sent.
-    pub fn take_messages(&mut self, bytes: usize) -> &[MessageWithMatchedPattern] {
+    /// Takes about `bytes` of messages. The messages taken before must have been sent.
+    pub fn take_messages(&mut self, bytes: usize) -> &[Delivery] {
         // A message may have arrived during an unsubscribe.
-        let is_wanted = |it: &MessageWithMatchedPattern| match &it.pattern {
+        let is_wanted = |it: &Delivery| match &it.pattern {
             Some(pattern) => self.names[SubscriptionKind::Pattern as usize].contains(pattern),
             None => self.names[it.message.to as usize].contains(&it.message.channel),
         };
@@ -320,6 +325,7 @@ impl SubscriptionTable {
 /// Overhead of a message, and of each queued delivery.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
+/// A published message, shared by all queues that hold it. It counts against the node's budget until dropped.
 #[derive(Debug)]
 pub struct PubSubMessage {
     /// [`SubscriptionKind::Channel`] or [`SubscriptionKind::ShardChannel`].
@@ -329,24 +335,27 @@ pub struct PubSubMessage {
     queued_bytes: QueuedBytesCounter,
 }
 
+/// A published message in one subscriber's queue.
 #[derive(Debug)]
-pub struct MessageWithMatchedPattern {
+pub struct Delivery {
     pub message: Arc<PubSubMessage>,
     /// The pattern that matched, or `None` for a subscription by name.
     pub pattern: Option<Bytes>,
 }
 
+/// Where messages wait for one subscriber, who is dropped if too many do.
 pub(super) struct SubscriberBacklog {
     number: u64,
-    queue: Mutex<SubscriberMessageQueue>,
+    queue: Mutex<DeliveryQueue>,
     ready: Notify,
     on_overflow: Box<dyn Fn() + Send + Sync>,
 }
 
+/// The contents of a [`SubscriberBacklog`], under its lock.
 #[derive(Debug, Default)]
-struct SubscriberMessageQueue {
-    deliveries: VecDeque<MessageWithMatchedPattern>,
-    /// Bytes of these, and of those that are being sent.
+struct DeliveryQueue {
+    deliveries: VecDeque<Delivery>,
+    /// The bytes of `deliveries`, and of the messages that are being sent.
     bytes: usize,
     is_dropped: bool,
 }
@@ -370,14 +379,14 @@ impl Drop for PubSubMessage {
     }
 }
 
-impl MessageWithMatchedPattern {
+impl Delivery {
     fn new(message: &Arc<PubSubMessage>, pattern: Option<Bytes>) -> Self {
         message.queued_bytes.fetch_add(MESSAGE_OVERHEAD_BYTES, Relaxed);
         Self { message: Arc::clone(message), pattern }
     }
 }
 
-impl Drop for MessageWithMatchedPattern {
+impl Drop for Delivery {
     fn drop(&mut self) {
         self.message.queued_bytes.fetch_sub(MESSAGE_OVERHEAD_BYTES, Relaxed);
     }
@@ -402,7 +411,7 @@ impl SubscriberBacklog {
         self.queue.lock().deliveries.len()
     }
 
-    fn push(&self, delivery: MessageWithMatchedPattern) {
+    fn push(&self, delivery: Delivery) {
         let mut waiting = self.queue.lock();
         if waiting.is_dropped {
             return;
@@ -433,12 +442,7 @@ impl SubscriberBacklog {
     }
 
     /// Replaces `taken`, which has been sent, by about `bytes` of wanted messages.
-    fn take_messages(
-        &self,
-        taken: &mut Vec<MessageWithMatchedPattern>,
-        bytes: usize,
-        is_wanted: impl Fn(&MessageWithMatchedPattern) -> bool,
-    ) {
+    fn take_messages(&self, taken: &mut Vec<Delivery>, bytes: usize, is_wanted: impl Fn(&Delivery) -> bool) {
         let sent: usize = taken.iter().map(|it| it.message.accounted_bytes()).sum();
         taken.clear();
         let mut waiting = self.queue.lock();

@@ -32,12 +32,12 @@ use crate::transport::frame::PeerRequestRefusal;
 const VERSION: u8 = 1;
 /// Bytes past which a frame takes no further message.
 const FRAME_BYTES: usize = 256 << 10;
-/// How long publishers wait for a node that takes nothing, before it loses messages.
+/// How long publishers wait for a peer that takes nothing. After that, the peer loses messages.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long publishers wait for a node's count. Once its answer is this late, they do not wait for it at all.
+/// How long publishers wait for a peer's count of subscribers. While an answer is this late, they do not wait at all.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Takes a node's count of a message's subscribers, if the publisher wants it.
+/// Passes a peer's count of a message's subscribers to the publisher, if the publisher wants it.
 type CountSender = Option<oneshot::Sender<u32>>;
 
 /// The subscribers that a message has reached here, and the counts that other nodes still owe.
@@ -53,7 +53,7 @@ impl PendingSubscriberCount {
         Self { local, remote: Vec::new(), deadline: Instant::now() + COUNT_TIMEOUT }
     }
 
-    /// Returns the sum, without the nodes that are late or lost.
+    /// Returns the number of subscribers at all nodes, without the nodes that are late or lost.
     pub async fn total(self) -> usize {
         let mut total = self.local;
         for count in self.remote {
@@ -65,9 +65,10 @@ impl PendingSubscriberCount {
     }
 }
 
+/// Carries the messages that are published at this node to its peers, a frame at a time.
 #[derive(Debug, Default)]
 pub(super) struct PubSubRelay {
-    queues: Mutex<BTreeMap<NodeId, PubSubPeerSendQueue>>,
+    queues: Mutex<BTreeMap<NodeId, RelayQueue>>,
     /// Notified when there is something to send.
     filled: Notify,
     /// Notified when a queue has space again.
@@ -75,19 +76,20 @@ pub(super) struct PubSubRelay {
     incoming: PartialFrames,
 }
 
+/// The published messages that wait to be sent to one peer.
 #[derive(Debug, Default)]
-struct PubSubPeerSendQueue {
+struct RelayQueue {
     messages: VecDeque<(Arc<PubSubMessage>, CountSender)>,
     bytes: usize,
-    /// When the frame on its way was sent, if there is one.
+    /// When the unanswered frame was sent, if there is one.
     sent_at: Option<Instant>,
-    /// One for each message of that frame.
+    /// Where the peer's count goes, for each message of the unanswered frame.
     counts: Vec<CountSender>,
-    /// Whether publishers have stopped waiting for it, so that it loses messages.
+    /// Whether publishers have stopped waiting for this peer, which therefore loses messages.
     is_stuck: bool,
 }
 
-impl PubSubPeerSendQueue {
+impl RelayQueue {
     fn is_full(&self) -> bool {
         !self.is_stuck && limits::RELAYED_BYTES_MAX <= self.bytes
     }
@@ -95,10 +97,10 @@ impl PubSubPeerSendQueue {
 
 impl PubSubRelay {
     fn is_full(&self) -> bool {
-        self.queues.lock().values().any(PubSubPeerSendQueue::is_full)
+        self.queues.lock().values().any(RelayQueue::is_full)
     }
 
-    /// Waits until each node's queue has space for a message, or one has taken nothing for too long.
+    /// Waits until each peer's queue has space for a message, or a peer has taken nothing for too long.
     pub(super) async fn wait_for_capacity(&self) {
         if !self.is_full() {
             return;
@@ -168,7 +170,7 @@ impl PubSubRelay {
         frames
     }
 
-    /// Records a frame's answer. If it was lost the connection is down, so the queue is dropped.
+    /// Records a peer's answer to a frame. Without an answer the connection is down, so the peer's queue is dropped.
     fn record_frame_send_result(&self, node: NodeId, answer: Option<Repeated<u32>>) {
         let mut queues = self.queues.lock();
         if let Some(queue) = queues.get_mut(&node) {
@@ -182,7 +184,7 @@ impl PubSubRelay {
                         }
                     }
                 }
-                None => *queue = PubSubPeerSendQueue::default(),
+                None => *queue = RelayQueue::default(),
             }
             if queue.messages.is_empty() {
                 queues.remove(&node);

@@ -50,7 +50,7 @@ impl Events<'_> {
         names
     }
 
-    /// Returns the number of subscribers of each name, on the same nodes.
+    /// Returns the number of subscribers of each name. Other nodes are asked, unless the client asks each node itself.
     pub async fn cluster_subscriber_counts(self, interest: SubscriptionKind, names: &[Bytes]) -> Vec<usize> {
         let registry = &self.inner.channels.registry;
         let mut counts: Vec<_> = names.iter().map(|name| registry.subscriber_count(interest, name)).collect();

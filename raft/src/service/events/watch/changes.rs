@@ -26,15 +26,17 @@ use crate::service::events::Events;
 const CHANGED_KEYS_BYTES_MAX: usize = 1 << 20;
 const KEY_OVERHEAD_BYTES: usize = 8;
 
+/// The keys that have changed since a near cache last asked, and the position that it asks from next.
 #[derive(Debug)]
 pub struct ConfirmedChanges {
-    /// `None`: any key may have changed.
+    /// The changed keys. `None`: any key may have changed.
     pub keys: Option<BTreeSet<Bytes>>,
     pub position: String,
 }
 
 impl Events<'_> {
-    /// Returns the keys with this prefix that have changed after a position. Without a usable one, any may have.
+    /// Returns the keys with this prefix that have changed after a position. Without a usable position, any key may
+    /// have.
     pub async fn changes_since(
         self,
         db: Database,

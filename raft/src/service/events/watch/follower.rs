@@ -9,7 +9,7 @@ use steadfast_codec::types::{Key, ShardId};
 use steadfast_state::commands::key::delete::DELPREFIX;
 use tokio::time::{sleep, timeout};
 
-use super::remote::RemoteShardEventCache;
+use super::remote::HistoryMirror;
 use super::{ChangeFeed, WatchStalledError};
 use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 
@@ -31,8 +31,8 @@ pub(super) struct ShardFollower {
     pub(super) shard: ShardId,
     /// All events before this cursor have been passed on.
     pub(super) cursor: WatchEventCursor,
-    /// Keeps the mirror running while no local replica is usable.
-    mirror: Option<Arc<RemoteShardEventCache>>,
+    /// Keeps the shard's mirror running while no local replica is usable.
+    mirror: Option<Arc<HistoryMirror>>,
 }
 
 impl ShardFollower {

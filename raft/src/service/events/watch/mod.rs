@@ -32,7 +32,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use self::follower::ShardFollower;
-use self::remote::RemoteShardEventCache;
+use self::remote::HistoryMirror;
 use super::Events;
 use crate::node::api::RequestRefusal;
 use crate::node::context::NodeContext;
@@ -47,12 +47,13 @@ pub mod tail;
 
 pub use follower::ChangedKeys;
 
+/// A node's access to the histories of all shards, at its own replicas or through mirrors of others.
 pub(crate) struct ChangeFeed {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
-    mirrors: Mutex<BTreeMap<ShardId, Weak<RemoteShardEventCache>>>,
+    mirrors: Mutex<BTreeMap<ShardId, Weak<HistoryMirror>>>,
     backfills: Semaphore,
-    /// Each watch holds a clone, so that they can be counted.
+    /// Each watch holds a clone, so the count of references is the count of watches.
     watches: Arc<()>,
 }
 
@@ -68,16 +69,18 @@ impl ChangeFeed {
     }
 }
 
+/// What a watch yields: a change of a key, or word that changes were missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchEventOrGap {
+pub enum WatchItem {
     Event(ShardId, KeyEvent),
     /// Events of this shard may be missing here: no reachable replica has them any more.
     Gap(ShardId),
 }
 
+/// Why a watch of keys was not opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenWatchError {
-    /// The position cannot be used.
+    /// The position to resume from cannot be used.
     #[error("the position is damaged, belongs to another cluster, or is ahead of this one")]
     BadPosition,
     /// A shard cannot be reached, or the caller may not watch.
@@ -85,26 +88,27 @@ pub enum OpenWatchError {
     Unavailable(#[from] RequestRefusal),
 }
 
-/// A watch cannot follow a shard from this node. Its position stays valid.
+/// A watch cannot follow this shard from this node. The watch's position stays valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this node reaches no up-to-date replica of shard {0}")]
 pub struct WatchStalledError(pub ShardId);
 
+/// A stream of the changes of keys with a prefix, over several shards. It can be resumed at any node.
 #[derive(Debug)]
 pub struct PrefixWatch {
     feed: Arc<ChangeFeed>,
     cluster: ClusterId,
-    /// `None`: all.
+    /// The database that is watched. `None`: all databases.
     db: Option<Database>,
     prefix: Bytes,
     /// The node, acting for the client. `None`: the node watches for itself.
     client: Option<Node>,
     shards: Vec<WatchedShard>,
-    /// Which of them was read last. They take turns.
+    /// The index of the shard that was read last. Shards take turns.
     current: usize,
-    /// What is left of that read.
+    /// The events that were read from the current shard and are not yielded yet.
     page: WatchEventPage,
-    /// When its next round may begin.
+    /// When the next round of reading all shards may begin.
     next_round: Instant,
     /// Counts the watches of the node.
     watches: Arc<()>,
@@ -163,7 +167,7 @@ impl PrefixWatch {
         Ok(Self { feed, cluster, db: None, prefix, client, shards, current, page, next_round, watches })
     }
 
-    /// Moves a new watch back to a position. One from the future would skip events, and is refused.
+    /// Moves a new watch back to a position. A position in the future would skip events, and is refused.
     fn rewind(&mut self, position: &str) -> Option<()> {
         let cursors = parse_resume_token(self.cluster, position)?;
         let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
@@ -173,7 +177,7 @@ impl PrefixWatch {
         Some(())
     }
 
-    /// Fails once its client may watch none of these keys. It then yields nothing, and its position stays.
+    /// Fails once the client may watch none of these keys. The watch then yields nothing, and keeps its position.
     pub fn authorize(&self) -> Result<(), AccessDenied> {
         self.client
             .as_ref()
@@ -187,7 +191,7 @@ impl PrefixWatch {
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
     /// moves past other keys meanwhile. Cancelling the call loses nothing.
-    pub async fn next(&mut self) -> Result<Option<WatchEventOrGap>, WatchStalledError> {
+    pub async fn next(&mut self) -> Result<Option<WatchItem>, WatchStalledError> {
         let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
         loop {
             let item = self.next_buffered();
@@ -200,27 +204,27 @@ impl PrefixWatch {
         }
     }
 
-    /// Returns the next item if it has been read already. Keys that its client may not watch are passed over.
-    pub fn next_buffered(&mut self) -> Option<WatchEventOrGap> {
+    /// Returns the next item if it has been read already. Keys that the client may not watch are passed over.
+    pub fn next_buffered(&mut self) -> Option<WatchItem> {
         let rights = self.client.as_ref().map_or(Ok(None), Node::caller_rights_if_restricted).ok()?;
         let Some(rights) = rights else { return self.pop_item() };
         let rights = rights.in_db(self.db.unwrap_or_default());
         rights.permitted_subprefixes(&CommandPermission::WATCH, &self.prefix).ok()?;
         std::iter::from_fn(|| self.pop_item()).find(|item| match item {
-            WatchEventOrGap::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),
-            WatchEventOrGap::Gap(_) => true,
+            WatchItem::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),
+            WatchItem::Gap(_) => true,
         })
     }
 
-    fn pop_item(&mut self) -> Option<WatchEventOrGap> {
+    fn pop_item(&mut self) -> Option<WatchItem> {
         let ShardFollower { shard, cursor, .. } = &mut self.shards[self.current].follower;
         if *cursor < self.page.start {
             *cursor = self.page.start;
-            return Some(WatchEventOrGap::Gap(*shard));
+            return Some(WatchItem::Gap(*shard));
         }
         let event = std::iter::from_fn(|| self.page.pop()).find(|it| self.db.is_none_or(|db| db == it.key.db()));
         *cursor = if self.page.is_empty() { self.page.end.max(*cursor) } else { self.page.start };
-        event.map(|event| WatchEventOrGap::Event(*shard, event))
+        event.map(|event| WatchItem::Event(*shard, event))
     }
 
     /// Reads a page of the next shard that has one, or else waits until one has.

@@ -1,4 +1,4 @@
-//! Reading the history of a replica at another node. A [`RemoteShardEventCache`] copies it for all local watches.
+//! Reading the history of a replica at another node. A [`HistoryMirror`] copies it for all local watches.
 //!
 //! ```text
 //!   request   0                        where does the shard's log end?    an empty page there
@@ -26,36 +26,38 @@ use crate::sys::runtime;
 use crate::transport::call::{PeerCall, RawBody};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
-pub(crate) const SHARD_EVENTS: PeerCall<ShardEventsRequest, WatchEventPage> =
+pub(crate) const SHARD_EVENTS: PeerCall<HistoryRequest, WatchEventPage> =
     PeerCall::new(PeerRequestKind::ShardEvents).timeout(limits::HISTORY_RESPONSE_TIMEOUT);
 
+/// A copy of the recent events of a shard that has no usable replica at this node.
 #[derive(Debug)]
-pub(super) struct RemoteShardEventCache {
+pub(super) struct HistoryMirror {
     history: Arc<ShardEventHistory>,
     /// When a replica last responded.
     updated: Mutex<Instant>,
 }
 
-impl RemoteShardEventCache {
-    /// Returns the copy, unless no replica has responded for too long.
+impl HistoryMirror {
+    /// Returns the copied history, unless no replica has responded for too long.
     pub(super) fn history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
         let is_fresh = self.updated.lock().elapsed() <= limits::WATCH_STALENESS_MAX;
         is_fresh.then(|| Arc::clone(&self.history))
     }
 }
 
+/// What a node asks of another replica's history of events.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ShardEventsRequest {
+pub(crate) enum HistoryRequest {
     Head,
     Read { from: WatchEventCursor, prefix: RawBody },
     SettledHead,
 }
 
-layout!(enum ShardEventsRequest, "request for events" { 0 => Head, 1 => Read { from, prefix }, 2 => SettledHead });
+layout!(enum HistoryRequest, "request for events" { 0 => Head, 1 => Read { from, prefix }, 2 => SettledHead });
 
 /// Answers a request for the end of the log.
-async fn replica_head(replica: &Shard, request: &ShardEventsRequest) -> Option<WatchEventCursor> {
-    let index = if *request != ShardEventsRequest::SettledHead {
+async fn replica_head(replica: &Shard, request: &HistoryRequest) -> Option<WatchEventCursor> {
+    let index = if *request != HistoryRequest::SettledHead {
         replica.confirmed_read_index().await
     } else if Mutant::UnconfirmedChanges.is_enabled() {
         return replica.watch_history_if_fresh().map(|history| history.end_cursor());
@@ -66,24 +68,20 @@ async fn replica_head(replica: &Shard, request: &ShardEventsRequest) -> Option<W
 }
 
 impl ChangeFeed {
-    /// Returns the mirror of a shard. A new one begins at `start`.
-    pub(super) fn get_or_start_mirror(
-        self: &Arc<Self>,
-        shard: ShardId,
-        start: WatchEventCursor,
-    ) -> Arc<RemoteShardEventCache> {
+    /// Returns the mirror of a shard. A new mirror begins at `start`.
+    pub(super) fn get_or_start_mirror(self: &Arc<Self>, shard: ShardId, start: WatchEventCursor) -> Arc<HistoryMirror> {
         let mut mirrors = self.mirrors.lock();
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
             return mirror;
         }
         let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().watch_history_bytes_per_shard()));
-        let mirror = Arc::new(RemoteShardEventCache { history, updated: Mutex::new(Instant::now()) });
+        let mirror = Arc::new(HistoryMirror { history, updated: Mutex::new(Instant::now()) });
         mirrors.insert(shard, Arc::downgrade(&mirror));
         self.ctx.tasks.add(runtime::spawn(Arc::clone(self).run_mirror_fetch_loop(shard, Arc::downgrade(&mirror))));
         mirror
     }
 
-    async fn run_mirror_fetch_loop(self: Arc<Self>, shard: ShardId, mirror: Weak<RemoteShardEventCache>) {
+    async fn run_mirror_fetch_loop(self: Arc<Self>, shard: ShardId, mirror: Weak<HistoryMirror>) {
         while let Some(mirror) = mirror.upgrade() {
             let page = self.fetch_page_from_replicas(shard, mirror.history.end_cursor(), &Bytes::new()).await;
             let Some(page) = page else {
@@ -115,7 +113,7 @@ impl ChangeFeed {
         shard: ShardId,
         deadline: Instant,
     ) -> Result<WatchEventCursor, RequestRefusal> {
-        self.find_head(shard, &ShardEventsRequest::Head, deadline).await
+        self.find_head(shard, &HistoryRequest::Head, deadline).await
     }
 
     /// Returns a cursor after the events of all writes that have taken effect, including those across shards.
@@ -124,13 +122,13 @@ impl ChangeFeed {
         shard: ShardId,
         deadline: Instant,
     ) -> Result<WatchEventCursor, RequestRefusal> {
-        self.find_head(shard, &ShardEventsRequest::SettledHead, deadline).await
+        self.find_head(shard, &HistoryRequest::SettledHead, deadline).await
     }
 
     async fn find_head(
         &self,
         shard: ShardId,
-        request: &ShardEventsRequest,
+        request: &HistoryRequest,
         deadline: Instant,
     ) -> Result<WatchEventCursor, RequestRefusal> {
         let started = Instant::now();
@@ -167,7 +165,7 @@ impl ChangeFeed {
         from: WatchEventCursor,
         prefix: &Bytes,
     ) -> Option<WatchEventPage> {
-        let request = ShardEventsRequest::Read { from, prefix: RawBody(prefix.clone()) };
+        let request = HistoryRequest::Read { from, prefix: RawBody(prefix.clone()) };
         let mut with_gaps = Vec::new();
         for node in self.history_sources(shard) {
             match self.request_history_page(node, shard, &request).await {
@@ -191,7 +189,7 @@ impl ChangeFeed {
         &self,
         node: NodeId,
         shard: ShardId,
-        request: &ShardEventsRequest,
+        request: &HistoryRequest,
     ) -> Option<WatchEventPage> {
         let (peer, group) = (self.ctx.transport().peer(node)?, self.ctx.routing_table().shard_record(shard)?.group);
         let page = peer.call(SHARD_EVENTS, group, request).await;
@@ -201,17 +199,17 @@ impl ChangeFeed {
     pub(crate) async fn handle_shard_events(
         &self,
         replica: Shard,
-        request: ShardEventsRequest,
+        request: HistoryRequest,
     ) -> Result<WatchEventPage, PeerRequestRefusal> {
         let not_now = |why| PeerRequestRefusal::new(PeerRefusalReason::NotNow, why);
         if self.ctx.tasks.is_stopping() {
             return Err(not_now("this node is stopping"));
         }
         Ok(match request {
-            request @ (ShardEventsRequest::Head | ShardEventsRequest::SettledHead) => WatchEventPage::empty(
+            request @ (HistoryRequest::Head | HistoryRequest::SettledHead) => WatchEventPage::empty(
                 replica_head(&replica, &request).await.ok_or_else(|| not_now("no leader answers"))?,
             ),
-            ShardEventsRequest::Read { from, prefix } => {
+            HistoryRequest::Read { from, prefix } => {
                 let history = replica.watch_history_if_fresh().ok_or_else(|| not_now("this replica is stale"))?;
                 match timeout(limits::HISTORY_POLL_MAX, history.wait_for_events_after(from)).await {
                     Ok(()) => history.read_page(from, &prefix.0),
@@ -231,11 +229,10 @@ mod tests {
 
     #[test]
     fn watch_history_requests_round_trip_or_are_refused() {
-        let read =
-            ShardEventsRequest::Read { from: WatchEventCursor { index: 2, offset: 3 }, prefix: RawBody("a".into()) };
+        let read = HistoryRequest::Read { from: WatchEventCursor { index: 2, offset: 3 }, prefix: RawBody("a".into()) };
         assert_eq!(SHARD_EVENTS.encode_request(&read), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03a"[..]);
-        assert_eq!(SHARD_EVENTS.encode_request(&ShardEventsRequest::Head), [0][..]);
-        assert_eq!(SHARD_EVENTS.encode_request(&ShardEventsRequest::SettledHead), [2][..]);
+        assert_eq!(SHARD_EVENTS.encode_request(&HistoryRequest::Head), [0][..]);
+        assert_eq!(SHARD_EVENTS.encode_request(&HistoryRequest::SettledHead), [2][..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let bytes: Bytes = (0..length).map(|_| random.random_range(0..3)).collect();

@@ -32,23 +32,26 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often each shard is confirmed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Reports every key that changes from now on, in all shards, to caches that must never stay stale.
 #[derive(Debug)]
 pub struct ChangeTail {
     feed: Arc<ChangeFeed>,
     shards: Vec<TailedShard>,
 }
 
+/// How far a [`ChangeTail`] has come in one shard.
 #[derive(Debug)]
 struct TailedShard {
     shard: ShardId,
-    /// All before it has been reported.
+    /// All events before this cursor have been reported.
     reported: watch::LatestValueSender<WatchEventCursor>,
     /// All that was acknowledged before this time has been reported.
     confirmed_at: Mutex<Instant>,
 }
 
 impl Events<'_> {
-    /// Returns a tail of all keys, whatever the caller's rights. It does nothing until it is [run](ChangeTail::run).
+    /// Returns a tail of all keys, whatever the caller's rights. The tail does nothing until it is
+    /// [run](ChangeTail::run).
     pub fn tail_changes(self) -> Result<ChangeTail, RequestRefusal> {
         let tailed = |shard| TailedShard {
             shard,
@@ -61,7 +64,7 @@ impl Events<'_> {
 }
 
 impl ChangeTail {
-    /// Reports changes, and never returns.
+    /// Passes the changed keys to `report`, and never returns.
     pub async fn run(&self, report: impl Fn(ChangedKeys)) {
         let shards = self.shards.iter().map(|it| join(self.follow(it, &report), self.keep_confirming(it)));
         join(join_all(shards), self.report_silence(&report)).await;

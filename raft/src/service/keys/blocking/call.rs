@@ -23,7 +23,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::queues::{BlockedClientQueues, WaitQueueTicket};
+use super::queues::{BlockedClientQueues, QueuePlace};
 use crate::node::api::{ReadConsistency, RequestError};
 use crate::service::Node;
 use crate::service::waiter::is_transient;
@@ -31,24 +31,24 @@ use crate::service::waiter::is_transient;
 /// Pause before a rejected pop is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A call that waits for an item. Its protocol drives it, and watches the client meanwhile.
+/// A call such as `BLPOP`, which waits for an item. The protocol drives the call, and watches the client meanwhile.
 #[derive(Debug)]
 pub struct BlockingCall {
     queues: Arc<BlockedClientQueues>,
-    /// Acts for the client, whose rights may change while it waits.
+    /// Acts for the client, whose rights may change during the wait.
     node: Node,
     call: RedisCall,
     wait: BlockingSpec,
     deadline: Option<Instant>,
-    /// Whether the keys were seen empty since it arrived, which makes nil a correct reply.
+    /// Whether the keys were seen empty since the call arrived, which makes nil a correct reply.
     saw_nothing: bool,
     execution_time: Duration,
 }
 
-/// What ends a wait in the queues.
+/// Why a blocked client stops waiting for its turn.
 #[derive(Debug)]
 pub enum WakeReason {
-    /// This key has something.
+    /// This key has an item for the client.
     Key(Bytes),
     /// The time is up.
     Timeout,
@@ -60,30 +60,30 @@ impl BlockingCall {
         Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
     }
 
-    /// Returns the call.
+    /// Returns the call that waits.
     pub fn call(&self) -> &RedisCall {
         &self.call
     }
 
-    /// Returns its execution time so far, without the wait.
+    /// Returns how long the call has executed so far, without the wait.
     pub fn execution_time(&self) -> Duration {
         self.execution_time
     }
 
-    /// Starts its timeout, and returns its reply if it need not wait.
+    /// Starts the call's timeout, and returns the reply if the call need not wait.
     pub async fn try_without_blocking(&mut self) -> Result<Option<RedisReply>, RequestError> {
         self.resolve_xread_dollar_ids().await?;
         self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
         self.try_pop_immediately().await
     }
 
-    /// Joins the queues of its keys.
-    pub async fn join_queues(&self) -> Result<WaitQueueTicket, Failure> {
-        WaitQueueTicket::join(&self.queues, &self.wait).await
+    /// Joins the queue of each of the call's keys.
+    pub async fn join_queues(&self) -> Result<QueuePlace, Failure> {
+        QueuePlace::join(&self.queues, &self.wait).await
     }
 
-    /// Waits for a turn. It takes nothing, so it may be cancelled.
-    pub async fn wait_for_turn(&self, place: &WaitQueueTicket) -> WakeReason {
+    /// Waits for a turn to pop. Waiting takes no item, and so may be cancelled.
+    pub async fn wait_for_turn(&self, place: &QueuePlace) -> WakeReason {
         let timeout = async {
             match self.deadline {
                 Some(until) => sleep_until(until).await,
@@ -97,10 +97,10 @@ impl BlockingCall {
         }
     }
 
-    /// Uses a turn, and returns the reply. `None`: it goes on waiting. Cancelling this may lose an item.
+    /// Uses a turn, and returns the reply. `None`: the call goes on waiting. Cancelling this may lose an item.
     pub async fn retry_on_turn(
         &mut self,
-        place: &WaitQueueTicket,
+        place: &QueuePlace,
         turn: WakeReason,
     ) -> Result<Option<RedisReply>, RequestError> {
         let call = match turn {
@@ -189,7 +189,7 @@ impl BlockingCall {
         Ok(found.map(|(awaited, it)| (awaited.clone(), !matches!(it, RedisReply::Failed(_)))))
     }
 
-    /// Pops. `None`: there was nothing.
+    /// Runs a pop, and returns its reply. `None`: there was no item.
     async fn try_pop(&mut self, call: RedisCall) -> Result<Option<RedisReply>, RequestError> {
         let started = Instant::now();
         let deadline = started + self.queues.timeout;

@@ -11,5 +11,5 @@ mod queues;
 mod read;
 
 pub use call::{BlockingCall, WakeReason};
-pub use queues::{BlockedClientQueues, WaitQueueTicket};
-pub use read::{FillLeaseAndStaleDurations, GetOrLeaseResult, LongPollRead, LongPollReadError};
+pub use queues::{BlockedClientQueues, QueuePlace};
+pub use read::{FillPolicy, FillRead, LongPollRead, LongPollReadError};

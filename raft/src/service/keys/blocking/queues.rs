@@ -42,24 +42,24 @@ use tokio::time::{Instant, sleep};
 use crate::node::api::{ReadConsistency, RequestError};
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
-use crate::service::waiter::{KeyWaitOrRedirect, KeyWaiter, wait_for_key};
+use crate::service::waiter::{KeyWait, KeyWaiter, wait_for_key};
 use crate::sys::runtime::{Task, spawn};
 
 /// Polling interval when no local replica sees changes, or a check fails.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time after which a watch checks anyway: its replica may have moved to another node.
+/// Time after which a queue's watcher checks its key anyway: the replica may have moved to another node.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// The same where time alone may make items available.
+/// How often a queue's watcher checks a key whose items may become available by time alone.
 const RIPENING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Most concurrent checks by notified watches, and as many by the others.
 const CONCURRENT_CHECKS_MAX: usize = 128;
 /// Most keys that a client joins or leaves without yielding.
 const STEP_KEYS_MAX: usize = 64;
 
-/// The blocked clients of one port.
+/// The clients of one port that wait in `BLPOP` and similar calls, in a queue for each key.
 #[derive(Debug)]
 pub struct BlockedClientQueues {
-    /// It has full rights: a check serves all clients.
+    /// Acts with full rights, because one check of a key serves all clients.
     pub(super) node: Node,
     entries_max: usize,
     /// The timeout of each of a client's reads and pops.
@@ -71,6 +71,7 @@ pub struct BlockedClientQueues {
     step: Semaphore,
 }
 
+/// The contents of [`BlockedClientQueues`], under their lock.
 #[derive(Debug, Default)]
 struct BlockedClientTable {
     /// The number of the latest waiter.
@@ -79,40 +80,41 @@ struct BlockedClientTable {
     entries: usize,
     /// How many turns there have been.
     turns_given: usize,
-    key_queues: BTreeMap<BlockingKeyAndProbe, KeyWaiterQueue>,
+    key_queues: BTreeMap<BlockingKeyAndProbe, KeyQueue>,
     /// The clients that have a turn, and on which key.
     turns: BTreeMap<u64, BlockingKeyAndProbe>,
-    /// Clients that are being sent output, or join or leave in steps: others do not wait for them.
+    /// Clients that are being sent output, or join or leave in steps. Other clients do not wait for those.
     busy: BTreeSet<u64>,
 }
 
+/// The blocked clients of one key, in order of arrival, and the task that gives them turns.
 #[derive(Debug)]
-struct KeyWaiterQueue {
-    /// By their numbers.
+struct KeyQueue {
+    /// What wakes each client, by the client's number.
     waiting: BTreeMap<u64, Arc<Notify>>,
-    /// How many of them have a turn here.
+    /// How many clients have a turn on this key.
     trying: usize,
-    /// Those whose pops are not yet submitted. They submit in order, whichever threads they are on.
+    /// The clients with a turn whose pops are not yet submitted. They submit in order, whichever threads they are on.
     starting: BTreeSet<u64>,
-    /// Makes the watch check again.
+    /// Makes the queue's watcher check the key again.
     recheck: Arc<Notify>,
     watch: Task<()>,
 }
 
-/// A client's entry in the queues of all its keys, removed on drop.
+/// A blocked client's place in the queues of all its keys. Dropping the place leaves them.
 #[derive(Debug)]
-pub struct WaitQueueTicket {
+pub struct QueuePlace {
     queues: Arc<BlockedClientQueues>,
     number: u64,
-    /// How many keys it counts for.
+    /// How many entries the client has reserved: one for each key.
     keys: usize,
-    /// The queues that it is in.
+    /// The queues that the client has joined.
     awaited: Vec<BlockingKeyAndProbe>,
     wakeup: Arc<Notify>,
 }
 
 impl BlockedClientQueues {
-    /// Makes queues with at most so many entries in all: a client has one for each key that it waits for.
+    /// Makes queues with at most `entries_max` entries in all: a client has one for each key that it waits for.
     pub fn new(node: Node, entries_max: usize, timeout: Duration) -> Arc<Self> {
         let [urgent_checks, routine_checks, step] =
             [CONCURRENT_CHECKS_MAX, CONCURRENT_CHECKS_MAX, 1].map(Semaphore::new);
@@ -135,7 +137,7 @@ impl BlockedClientQueues {
         self.state.lock().turns_given
     }
 
-    /// Lets other tasks run before a step of a client that waits for so many keys, if they are many.
+    /// Lets other tasks run before the next step of a client that waits for `keys` keys, if those are many.
     pub async fn yield_if_many_keys(&self, keys: usize) {
         if STEP_KEYS_MAX < keys {
             let _step = self.step.acquire().await;
@@ -209,7 +211,7 @@ impl BlockedClientTable {
     }
 }
 
-impl WaitQueueTicket {
+impl QueuePlace {
     pub(super) async fn join(queues: &Arc<BlockedClientQueues>, wait: &BlockingSpec) -> Result<Self, Failure> {
         let mut place = Self::reserve(queues, wait.keys.len())?;
         for step in wait.keys.chunks(STEP_KEYS_MAX) {
@@ -246,7 +248,7 @@ impl WaitQueueTicket {
                     awaited.clone(),
                     Arc::clone(&recheck),
                 ));
-                KeyWaiterQueue { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), recheck, watch }
+                KeyQueue { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), recheck, watch }
             });
             // A new watch checks by itself.
             if !line.waiting.is_empty() {
@@ -256,7 +258,7 @@ impl WaitQueueTicket {
         }
     }
 
-    /// Leaves the queues in steps. Dropping it leaves them at once.
+    /// Leaves the queues in steps. Dropping the place leaves them at once.
     pub async fn leave(mut self) {
         while STEP_KEYS_MAX < self.awaited.len() {
             self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
@@ -281,7 +283,7 @@ impl WaitQueueTicket {
         }
     }
 
-    /// Runs a turn's pop. Its first poll submits it to its shard, and then the next pop may follow.
+    /// Runs a turn's pop. The first poll submits the pop to its shard, and then the next client's pop may follow.
     pub(super) async fn start_pop_then_wake_next<T>(&self, pop: impl Future<Output = T>) -> T {
         let let_next_start = async { self.queues.state.lock().wake_next_starting_client(self.number) };
         join(pop, let_next_start).await.0
@@ -305,7 +307,7 @@ impl WaitQueueTicket {
     }
 }
 
-impl Drop for WaitQueueTicket {
+impl Drop for QueuePlace {
     fn drop(&mut self) {
         let mut all = self.queues.state.lock();
         all.leave(self.number, &self.awaited);
@@ -321,33 +323,33 @@ async fn wake_waiters_as_items_arrive(
     awaited: BlockingKeyAndProbe,
     check_requested: Arc<Notify>,
 ) {
-    let watch =
-        BlockedKeyWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
+    let watch = QueueWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
     let mut registration = None;
     watch.renew_registration(&mut registration);
     let Err(error) = wait_for_key(watch, registration).await;
     unreachable!("a failed count is tried again: {error}");
 }
 
-struct BlockedKeyWatcher<'a> {
+/// Counts the items of one key whenever it may have changed, and gives as many blocked clients a turn.
+struct QueueWatcher<'a> {
     queues: &'a BlockedClientQueues,
     awaited: BlockingKeyAndProbe,
     check_requested: Arc<Notify>,
-    /// For a check that nothing has asked for.
+    /// The permit for a routine check, which nothing has asked for.
     permit: Option<SemaphorePermit<'a>>,
     /// Whether the last check succeeded, once there has been one.
     last_check_succeeded: Option<bool>,
 }
 
-impl KeyWaiter for BlockedKeyWatcher<'_> {
+impl KeyWaiter for QueueWatcher<'_> {
     type WaitOutcome = Infallible;
 
-    /// A queue may outlive the replica here, or be older.
+    /// Registers anew before each check, since a queue may outlive the replica here, or be older.
     fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
         let key = Key::new(self.awaited.probe.db, self.awaited.key.clone()).expect("it was checked to be a key");
         *registration = match self.queues.node.register_shared_key_wait(&key) {
-            Ok(KeyWaitOrRedirect::Local(registration)) => Some(registration),
-            Ok(KeyWaitOrRedirect::Redirect(_)) | Err(_) => None,
+            Ok(KeyWait::Local(registration)) => Some(registration),
+            Ok(KeyWait::Redirect(_)) | Err(_) => None,
         };
     }
 

@@ -32,50 +32,50 @@ use crate::node::api::{
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
 use crate::service::keys::Keys;
-use crate::service::waiter::{KeyWaitOrRedirect, KeyWaiter, wait_for_key};
+use crate::service::waiter::{KeyWait, KeyWaiter, wait_for_key};
 
-/// Polling interval when this node has no replica.
+/// How often a waiting read polls its key when this node has no replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Limits polling reads to as many as may register at replicas.
 static POLLERS: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
 /// Leases granted here for stale values: the key's revision and the deadline.
 static REFRESH_LEASES: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
 
-/// A read that may wait.
+/// A read of one key that may wait for the key to change.
 #[derive(Clone, Copy, Debug)]
 pub struct LongPollRead<'a> {
     pub key: &'a Key,
-    /// After this long it returns whatever there is.
+    /// After this long the read returns whatever there is.
     pub wait_max: Duration,
     /// How long each read may take.
     pub timeout: Duration,
 }
 
-/// Why such a read failed.
+/// Why a [`LongPollRead`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LongPollReadError {
     /// No replica is here, and the caller wants no forwarding.
     #[error("{0}")]
     NoReplica(Redirect),
-    /// One of its requests failed.
+    /// A read of the key, or the request for a lease, failed.
     #[error("{0}")]
     Request(#[from] RequestError),
 }
 
-/// The duration of a lease, and how stale a value may be.
+/// The terms on which a cache's client refills a key: how long it may take, and how stale a value others accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FillLeaseAndStaleDurations {
-    /// How long the client may take.
+pub struct FillPolicy {
+    /// How long the client may take to fetch and store the value.
     pub lease: Duration,
     /// How stale a value may be during a refresh.
     pub stale_while_revalidate: Duration,
-    /// How old it may be if refreshing fails.
+    /// How stale a value may be if refreshing fails.
     pub stale_if_error: Duration,
 }
 
-/// The result of a read by a client that can fetch the value itself.
+/// What a client that can fetch the value itself has read, and whether it is the one to do so.
 #[derive(Debug)]
-pub struct GetOrLeaseResult {
+pub struct FillRead {
     /// The current value, if any.
     pub read: ShardResponse<Option<FoundKey>>,
     /// The revision to store with, if this client is to fetch the value.
@@ -93,32 +93,33 @@ impl Keys<'_> {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<ShardResponse<Option<FoundKey>>, LongPollReadError> {
         let stop = pin!(stop);
-        let mut reader = LongPollReadState::new(self.node, read, stop);
+        let mut reader = LongPoll::new(self.node, read, stop);
         let registration = reader.register_waiter()?;
         Ok(wait_for_key(KeyChangeWaiter { reader, is_wanted }, registration).await?)
     }
 
-    /// Reads a key or grants a lease to fetch it. While another client has that, it waits as [`Keys::get_when`] does.
+    /// Reads a key or grants a lease to fetch its value. While another client has the lease, waits as
+    /// [`Keys::get_when`] does.
     pub async fn get_or_lease(
         self,
         read: LongPollRead<'_>,
-        times: FillLeaseAndStaleDurations,
+        times: FillPolicy,
         stop: impl Future<Output = ()> + Send,
-    ) -> Result<GetOrLeaseResult, LongPollReadError> {
+    ) -> Result<FillRead, LongPollReadError> {
         let stop = pin!(stop);
-        let mut reader = LongPollReadState::new(self.node, read, stop);
+        let mut reader = LongPoll::new(self.node, read, stop);
         // A hit needs no registration.
         let (response, is_last) = reader.get_with_wait_expired_flag().await?;
         if let Some((lease, stale)) = times.lease_and_staleness_if_usable(read.key, &response, is_last) {
-            return Ok(GetOrLeaseResult { read: response, lease, stale });
+            return Ok(FillRead { read: response, lease, stale });
         }
         let registration = reader.register_waiter()?;
-        Ok(wait_for_key(CacheFillLeaseWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
+        Ok(wait_for_key(FillWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
     }
 }
 
-/// What both kinds of read share: their key, and when they read it next and last.
-struct LongPollReadState<'a, S> {
+/// A [`LongPollRead`] in progress: when its key is read next, and when the wait ends.
+struct LongPoll<'a, S> {
     node: &'a Node,
     read: LongPollRead<'a>,
     deadline: Instant,
@@ -128,21 +129,21 @@ struct LongPollReadState<'a, S> {
     polling: Option<SemaphorePermit<'static>>,
 }
 
-impl<'a, S: Future<Output = ()>> LongPollReadState<'a, S> {
+impl<'a, S: Future<Output = ()>> LongPoll<'a, S> {
     fn new(node: &'a Node, read: LongPollRead<'a>, stop: Pin<&'a mut S>) -> Self {
         Self { node, read, deadline: Instant::now() + read.wait_max, stop, next_read: None, polling: None }
     }
 
-    /// Registers at the local replica, or else as one that polls.
+    /// Registers at the local replica, or else takes a permit to poll.
     fn register_waiter(&mut self) -> Result<Option<KeyWaitRegistration>, LongPollReadError> {
         match self.node.register_key_wait(self.read.key)? {
-            KeyWaitOrRedirect::Local(registration) => Ok(Some(registration)),
-            KeyWaitOrRedirect::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
+            KeyWait::Local(registration) => Ok(Some(registration)),
+            KeyWait::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
                 let full = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
                 self.polling = Some(POLLERS.try_acquire().or(Err(full))?);
                 Ok(None)
             }
-            KeyWaitOrRedirect::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
+            KeyWait::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
         }
     }
 
@@ -164,8 +165,9 @@ impl<'a, S: Future<Output = ()>> LongPollReadState<'a, S> {
     }
 }
 
+/// Waits until a key's value is one that the client wants.
 struct KeyChangeWaiter<'a, S, F> {
-    reader: LongPollReadState<'a, S>,
+    reader: LongPoll<'a, S>,
     is_wanted: F,
 }
 
@@ -185,21 +187,22 @@ impl<S: Future<Output = ()>, F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for Key
     }
 }
 
-struct CacheFillLeaseWaiter<'a, S> {
-    reader: LongPollReadState<'a, S>,
-    times: FillLeaseAndStaleDurations,
+/// Waits until a key has a usable value, or this client gets the lease to fetch one.
+struct FillWaiter<'a, S> {
+    reader: LongPoll<'a, S>,
+    times: FillPolicy,
     /// When the lease of another client ends.
     other_lease_ends_at: Option<Instant>,
 }
 
-impl<S: Future<Output = ()>> KeyWaiter for CacheFillLeaseWaiter<'_, S> {
-    type WaitOutcome = GetOrLeaseResult;
+impl<S: Future<Output = ()>> KeyWaiter for FillWaiter<'_, S> {
+    type WaitOutcome = FillRead;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
         self.reader.wait_until_next_read(is_registered).await;
     }
 
-    async fn check(&mut self, is_woken: bool) -> Result<Option<GetOrLeaseResult>, RequestError> {
+    async fn check(&mut self, is_woken: bool) -> Result<Option<FillRead>, RequestError> {
         let (began, LongPollRead { key, timeout, .. }) = (Instant::now(), self.reader.read);
         // After a write or a delete there may be no lease any more, and one that polls hears of neither.
         if is_woken || self.reader.polling.is_some() {
@@ -207,7 +210,7 @@ impl<S: Future<Output = ()>> KeyWaiter for CacheFillLeaseWaiter<'_, S> {
         }
         let (read, is_last) = self.reader.get_with_wait_expired_flag().await?;
         if let Some((lease, stale)) = self.times.lease_and_staleness_if_usable(key, &read, is_last) {
-            return Ok(Some(GetOrLeaseResult { read, lease, stale }));
+            return Ok(Some(FillRead { read, lease, stale }));
         }
         if read.body.is_none() && self.other_lease_ends_at.is_none_or(|end| end <= began) {
             let asked = request_cache_fill_lease(self.reader.node, key, self.times.lease, began + timeout);
@@ -216,17 +219,17 @@ impl<S: Future<Output = ()>> KeyWaiter for CacheFillLeaseWaiter<'_, S> {
                 return Ok(None);
             };
             if let Ok(revision) = u64::try_from(number) {
-                return Ok(Some(GetOrLeaseResult { read, lease: Some(Revision(revision)), stale: None }));
+                return Ok(Some(FillRead { read, lease: Some(Revision(revision)), stale: None }));
             }
             self.other_lease_ends_at = Some(Instant::now() + Duration::from_millis(number.unsigned_abs()));
         }
         self.reader.next_read = Some(self.other_lease_ends_at.unwrap_or(self.reader.deadline));
-        Ok(is_last.then_some(GetOrLeaseResult { read, lease: None, stale: None }))
+        Ok(is_last.then_some(FillRead { read, lease: None, stale: None }))
     }
 }
 
-/// Asks the key's shard for a lease. Returns its revision, or the negated milliseconds for which another client has it;
-/// `None` if the key exists.
+/// Asks the key's shard for a lease. Returns the lease's revision, or the negated milliseconds that another client's
+/// lease has left; `None` if the key exists.
 async fn request_cache_fill_lease(
     node: &Node,
     key: &Key,
@@ -243,7 +246,7 @@ async fn request_cache_fill_lease(
     })
 }
 
-impl FillLeaseAndStaleDurations {
+impl FillPolicy {
     /// Returns the lease to refresh a value and its staleness, unless the client must wait.
     fn lease_and_staleness_if_usable(
         &self,

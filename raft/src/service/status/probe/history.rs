@@ -10,12 +10,13 @@ use std::time::Duration;
 use steadfast_codec::layout;
 use steadfast_codec::types::{NodeId, ShardId};
 
-/// About eight minutes of three nodes.
+/// Most operations in the probe's history: about eight minutes of three nodes.
 const OPERATIONS_MAX: usize = 4_096;
 /// Clocks are assumed to run at the same rate, give or take 1/N.
 const CLOCK_DRIFT_DIVISOR: u64 = 10;
 
-/// An acknowledged operation. Times are in microseconds, on the clock of the process that made it.
+/// An acknowledged read or increment of the probe's counter in one shard. Times are in microseconds, on the clock of
+/// the process that made the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProbeOperation {
     pub(crate) shard: ShardId,
@@ -27,7 +28,7 @@ pub(crate) struct ProbeOperation {
 
 layout!(struct ProbeOperation { shard, increments, value, started_us, ended_us });
 
-/// What a process's clock showed when it reported.
+/// What a node's probe read on its own clock when it reported to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClockReading {
     /// Tells the starts of a node apart.
@@ -46,6 +47,7 @@ pub(crate) struct ProbeReport {
 
 layout!(struct ProbeReport { clock, operations: steadfast_codec::LIST32 });
 
+/// The recent operations of the probes of this node and its peers, against which each new one is checked.
 #[derive(Debug, Default)]
 pub(super) struct ProbeHistory {
     /// With times on this node's clock, and the peer that made each, if any.
@@ -60,7 +62,7 @@ impl ProbeHistory {
         self.add(None, operation)
     }
 
-    /// Returns this node's operations that have ended since then.
+    /// Returns this node's operations that have ended since a time on its clock.
     pub(super) fn own_since(&self, since_us: u64) -> Vec<ProbeOperation> {
         let recent = self.operations.iter().filter(|(peer, it)| peer.is_none() && since_us <= it.ended_us);
         recent.map(|(_, operation)| *operation).collect()

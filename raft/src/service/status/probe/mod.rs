@@ -34,14 +34,15 @@ pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::
     .request_version(1)
     .timeout(Duration::from_millis(500));
 
-/// Between rounds, each of which uses one shard and asks one peer.
+/// The pause between the probe's rounds, each of which uses one shard and asks one peer.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An operation that takes longer has failed. A failover takes less.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A node's running check that the cluster is linearizable: what it has seen, and its counts.
 #[derive(Debug, Default)]
 pub(crate) struct Probe {
-    /// The number of this run and its start, once it runs.
+    /// The random number of this run of the probe, and when the run began. Unset while the probe is off.
     origin: OnceLock<(u64, Instant)>,
     history: Mutex<ProbeHistory>,
     stats: Mutex<ProbeStats>,
@@ -50,7 +51,7 @@ pub(crate) struct Probe {
 /// What a node's probe has seen since the node started.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeStats {
-    /// Of the operations that were acknowledged.
+    /// The latency of the probe's operations that were acknowledged.
     pub latency: LatencyHistogram,
     pub failures: u64,
     pub violations: u64,
@@ -72,7 +73,7 @@ impl Status<'_> {
         }));
     }
 
-    /// `None`: the probe is off.
+    /// Returns what this node's probe has seen. `None`: the probe is off.
     pub fn probe_stats(self) -> Option<ProbeStats> {
         self.inner.probe.origin.get().map(|_| self.inner.probe.stats.lock().clone())
     }
@@ -115,7 +116,7 @@ impl Status<'_> {
         probe.record_violations(history.add_own(operation));
     }
 
-    /// Asks the next peer for its operations. One that does not answer is asked for them next time.
+    /// Asks the next peer for its probe's operations. A peer that does not answer is asked for the same ones next time.
     async fn fetch_probe_report(self, round: usize) -> Option<()> {
         let (probe, peers) = (&self.inner.probe, self.inner.ctx.transport().peers());
         let peer = &peers[round.checked_rem(peers.len())?];

@@ -23,36 +23,38 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{PubSubBroker, SubscriptionKind};
 use crate::service::events::Events;
-use crate::service::events::watch::{PrefixWatch, WatchEventOrGap};
+use crate::service::events::watch::{PrefixWatch, WatchItem};
 use crate::sys::runtime::watch;
 use crate::transport::call::{PeerCall, RawBody};
 use crate::transport::frame::PeerRequestKind;
 
 mod names;
 
-pub(crate) const NOTIFY_FLAGS: PeerCall<VersionedNotifyFlags, ()> =
+pub(crate) const NOTIFY_FLAGS: PeerCall<NotifySetting, ()> =
     PeerCall::new(PeerRequestKind::NotifyFlags).since(ReleaseVersion::V0_2).timeout(limits::NOTIFY_SETTING_TIMEOUT);
 
+/// A node's `notify-keyspace-events` setting, and whether the watches that publish those events are open.
 #[derive(Debug, Default)]
 pub(super) struct KeyspaceNotifications {
-    setting: watch::LatestValueSender<VersionedNotifyFlags>,
+    setting: watch::LatestValueSender<NotifySetting>,
     is_watching: watch::LatestValueSender<bool>,
 }
 
+/// A value of `notify-keyspace-events` as nodes exchange it. The highest version wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct VersionedNotifyFlags {
-    /// At least the wall clock when it was made. 0: it was never set.
+pub(crate) struct NotifySetting {
+    /// At least the wall clock at which the setting was made. 0: the flags were never set.
     pub(crate) version: u64,
     pub(crate) flags: NotifyFlags,
 }
 
-impl Encode for VersionedNotifyFlags {
+impl Encode for NotifySetting {
     fn put(&self, out: &mut impl ByteSink) {
         (self.version, RawBody(self.flags.to_string().into())).put(out);
     }
 }
 
-impl Decode for VersionedNotifyFlags {
+impl Decode for NotifySetting {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let (version, RawBody(text)) = input.read()?;
         let flags = NotifyFlags::parse(&text).map_err(|error| DecodeError::Invalid(error.to_string()))?;
@@ -61,15 +63,15 @@ impl Decode for VersionedNotifyFlags {
 }
 
 impl KeyspaceNotifications {
-    fn setting(&self) -> VersionedNotifyFlags {
+    fn setting(&self) -> NotifySetting {
         *self.setting.borrow()
     }
 
-    async fn wait_for_setting(&self, holds: impl FnMut(&VersionedNotifyFlags) -> bool) {
+    async fn wait_for_setting(&self, holds: impl FnMut(&NotifySetting) -> bool) {
         self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
     }
 
-    /// Waits until notifications are off, and says so before they can be switched on again.
+    /// Waits until notifications are off, and clears `is_watching` before they can be switched on again.
     async fn wait_until_disabled(&self) {
         loop {
             self.wait_for_setting(|setting| !setting.flags.is_enabled()).await;
@@ -81,8 +83,8 @@ impl KeyspaceNotifications {
         }
     }
 
-    /// Adopts a setting unless it has a newer one, and waits until it is in effect.
-    async fn adopt_setting(&self, setting: VersionedNotifyFlags) {
+    /// Adopts a setting unless this node has a newer one, and waits until the setting is in effect.
+    async fn adopt_setting(&self, setting: NotifySetting) {
         self.setting.send_modify(|current| *current = setting.max(*current));
         let (is_on, mut is_watching) = (self.setting().flags.is_enabled(), self.is_watching.subscribe());
         let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
@@ -97,11 +99,11 @@ impl Events<'_> {
         self.inner.channels.notifications.setting().flags
     }
 
-    /// Sets `notify-keyspace-events` at all nodes. Those that cannot be reached get it when they can.
+    /// Sets `notify-keyspace-events` at all nodes. A node that cannot be reached gets the setting later.
     pub async fn set_notify_flags(self, flags: NotifyFlags) {
         let notifications = &self.inner.channels.notifications;
         let version = self.node.wall_ms().max(notifications.setting().version.saturating_add(1));
-        let setting = VersionedNotifyFlags { version, flags };
+        let setting = NotifySetting { version, flags };
         join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
     }
 }
@@ -131,18 +133,18 @@ pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
 }
 
 impl PubSubBroker {
-    async fn broadcast_notify_flags(&self, setting: VersionedNotifyFlags) {
+    async fn broadcast_notify_flags(&self, setting: NotifySetting) {
         let responses = join_all(self.ctx.transport().call_all(NOTIFY_FLAGS, &setting)).await;
         for error in responses.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "notify-keyspace-events will be sent again");
         }
     }
 
-    pub(crate) async fn handle_notify_flags(&self, setting: VersionedNotifyFlags) {
+    pub(crate) async fn handle_notify_flags(&self, setting: NotifySetting) {
         self.notifications.adopt_setting(setting).await;
     }
 
-    /// Returns only while the cluster's map is not known.
+    /// Publishes the notifications of all shards. Returns only while the cluster's map is not known.
     async fn publish_events_of_all_shards(&self) {
         let Ok(shards) = self.replicas.all_data_shard_ids_in_cluster() else {
             return sleep(limits::WATCH_RETRY_INTERVAL).await;
@@ -169,14 +171,14 @@ impl PubSubBroker {
                 continue;
             };
             match open.next().await {
-                Ok(Some(WatchEventOrGap::Event(_, event))) => self.publish_keyspace_event(&event),
-                Ok(Some(WatchEventOrGap::Gap(_)))
+                Ok(Some(WatchItem::Event(_, event))) => self.publish_keyspace_event(&event),
+                Ok(Some(WatchItem::Gap(_)))
                     if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
                 {
                     tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
                     warned = Some(Instant::now());
                 }
-                Ok(Some(WatchEventOrGap::Gap(_)) | None) => {}
+                Ok(Some(WatchItem::Gap(_)) | None) => {}
                 // The watch keeps its position, and catches up when the shard is back.
                 Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
@@ -210,11 +212,11 @@ const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
 /// The bits that `A` stands for: all classes but `n`.
 const ALL_CLASSES: u16 = (1 << 10) - 1;
 
-/// Which notifications are published. By default none.
+/// The letters of `notify-keyspace-events`, which say which changes of keys are published. By default none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NotifyFlags(u16);
 
-/// A letter that is unknown, or `m`: reads are not in the feed.
+/// A letter of `notify-keyspace-events` that is unknown, or `m`: reads are not in the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the event class '{}' is not supported; use letters of 'Ag$lshzxetdnKE'", .0.escape_ascii())]
 pub struct UnknownNotifyFlag(u8);
@@ -259,13 +261,13 @@ mod tests {
 
     #[test]
     fn notification_settings_round_trip_or_are_refused() {
-        let setting = VersionedNotifyFlags { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
+        let setting = NotifySetting { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
         assert_eq!(setting.to_bytes(), b"\0\0\0\0\0\0\0\x02xE"[..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
-            if let Ok(setting) = VersionedNotifyFlags::from_bytes((0..length).map(letter).collect::<Bytes>()) {
-                assert_eq!(VersionedNotifyFlags::from_bytes(setting.to_bytes()), Ok(setting));
+            if let Ok(setting) = NotifySetting::from_bytes((0..length).map(letter).collect::<Bytes>()) {
+                assert_eq!(NotifySetting::from_bytes(setting.to_bytes()), Ok(setting));
             }
         }
     }

@@ -4,10 +4,11 @@ use std::borrow::Cow;
 
 use steadfast_state::keyspace::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 
-type KeyspaceEventClassAndName = (u8, Cow<'static, str>);
+/// A keyspace notification: the letter of its class in `notify-keyspace-events`, and Redis's name for it.
+type EventName = (u8, Cow<'static, str>);
 
 /// Returns the notifications of an event, in order.
-pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = KeyspaceEventClassAndName> {
+pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = EventName> {
     let operation = &*event.operation;
     let names = match event.effect {
         KeyEffect::Put { created, new_deadline } => {
@@ -30,11 +31,11 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = Keyspa
     names.into_iter().flatten()
 }
 
-fn single_notification(class: u8, name: &'static str) -> [Option<KeyspaceEventClassAndName>; 3] {
+fn single_notification(class: u8, name: &'static str) -> [Option<EventName>; 3] {
     [Some((class, name.into())), None, None]
 }
 
-fn notification_for_command(operation: &str, new_deadline: bool) -> Option<KeyspaceEventClassAndName> {
+fn notification_for_command(operation: &str, new_deadline: bool) -> Option<EventName> {
     let (class, name) = match operation {
         "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "MSETEX" | "BITOP" => (b'$', "set"),
         "INCR" | "DECR" | "INCRBY" | "DECRBY" => (b'$', "incrby"),
