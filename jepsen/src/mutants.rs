@@ -153,17 +153,17 @@ const POWER_CUTS: MutantFaults = MutantFaults::Scripted(5000, &[(1500, 100, Powe
 /// The same, but it is only processes that end.
 const KILLS: MutantFaults = MutantFaults::Scripted(5000, &[(1500, 100, Kill, FaultTarget::All)]);
 /// A leader is partitioned; another is elected on slow disks and paused; one of its voters is
-/// killed, restarts and hears from the old leader; then the new leader resumes.
-const fn unpersisted_vote_fault_steps(strike: FaultKind) -> [(u64, u64, FaultKind, FaultTarget); 4] {
-    [
+/// cut off from power, restarts and hears from the old leader; then the new leader resumes. This has no twin with
+/// `kill -9`: behind a slow sync the vote has not even reached the page cache, so a kill can lose it too.
+const VOTER_LOSES_POWER: MutantFaults = MutantFaults::Scripted(
+    9000,
+    &[
         (500, 2700, Partition, FaultTarget::Leader(1)),
         (700, 2800, SlowSync, FaultTarget::All),
         (2900, 4000, Pause, FaultTarget::Leader(1)),
-        (3000, 150, strike, FaultTarget::Follower(1)),
-    ]
-}
-const VOTER_LOSES_POWER: MutantFaults = MutantFaults::Scripted(9000, &unpersisted_vote_fault_steps(PowerCut));
-const VOTER_DIES: MutantFaults = MutantFaults::Scripted(9000, &unpersisted_vote_fault_steps(Kill));
+        (3000, 150, PowerCut, FaultTarget::Follower(1)),
+    ],
+);
 
 /// What each mutant must be caught under.
 ///
@@ -191,7 +191,6 @@ pub(crate) const MUTANT_SCENARIOS: &[MutantScenario] = &[
     mutant_scenario("no-fsync", "set", Set, POWER_CUTS),
     mutant_scenario("no-fsync", "", Set, KILLS).expect_missed(),
     mutant_scenario("vote-not-persisted", "set", Set, VOTER_LOSES_POWER).with_duration_s(27).with_shards(1),
-    mutant_scenario("vote-not-persisted", "", Set, VOTER_DIES).with_duration_s(27).with_shards(1).expect_missed(),
     mutant_scenario("snapshot-misses-last", "replicas", Register, MutantFaults::Random(&[Snapshot, Kill])),
     mutant_scenario(
         "snapshot-no-rename",

@@ -132,7 +132,7 @@ Examples:
 
 Requires a build with the mutants feature.
 
-Durability mutants are tested twice: power cuts must catch them, and kill -9 must not.
+Mutants that skip the sync of entries run twice: power cuts must catch them, and kill -9 must not.
 
 Each run has its own directory and report, and can be replayed:
   STEADFAST_MUTANT=no-read-index steadfast jepsen run --schedule FOLDER/schedule.json
