@@ -34,6 +34,21 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("axum", &["src/http/", "bench/examples/"]),
     ("steadfast_jepsen", &["src/bin/", "jepsen/"]),
     ("steadfast_bench", &["src/bin/"]),
+    // The server does not depend on the command line.
+    (
+        "steadfast_cli",
+        &[
+            "src/lib.rs",
+            "src/backup/",
+            "src/bin/",
+            "src/dev/",
+            "src/help",
+            "src/suggestions",
+            "src/tools",
+            "bench/",
+            "jepsen/",
+        ],
+    ),
 ];
 
 /// Names that use or depend on an unseeded generator: simulations must be deterministic.
