@@ -95,7 +95,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 #[derive(Clone, Debug)]
 struct AsyncLogWriter {
     queue: SyncSender<QueuedLogLine>,
-    state: Arc<LogWriterLossAndStall>,
+    state: Arc<LogWriterState>,
 }
 
 #[derive(Debug)]
@@ -106,7 +106,7 @@ struct QueuedLogLine {
 }
 
 #[derive(Debug, Default)]
-struct LogWriterLossAndStall {
+struct LogWriterState {
     /// Lines that were left out since the last one that was written.
     lost: AtomicU64,
     /// Whether a wait has timed out since then; if so, nobody else waits.
@@ -116,7 +116,7 @@ struct LogWriterLossAndStall {
 impl AsyncLogWriter {
     fn start(output: impl Write + Send + 'static) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
-        let state = Arc::<LogWriterLossAndStall>::default();
+        let state = Arc::<LogWriterState>::default();
         let known = Arc::clone(&state);
         let thread = std::thread::Builder::new().name("messages".to_owned());
         let writing = thread.spawn(move || write_loop(&lines, output, &known));
@@ -145,7 +145,7 @@ impl AsyncLogWriter {
 }
 
 /// Writes lines until all senders are gone, dropping those that fail.
-fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterLossAndStall) {
+fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterState) {
     for QueuedLogLine { text, waiting } in lines {
         let lost = state.lost.swap(0, Ordering::Relaxed);
         let told = match lost {

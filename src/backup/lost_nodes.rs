@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::{ClusterId, NodeId};
-use steadfast_state::entry::membership::PeerAndHttpAddresses;
+use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -25,13 +25,8 @@ struct NodeAnswer {
 }
 
 /// Only the HTTP port says who is there, but it may be closed to this machine, want a login, or hang.
-async fn ask(
-    client: &Client,
-    cluster: ClusterId,
-    node: NodeId,
-    addresses: &PeerAndHttpAddresses,
-) -> Option<NodeAnswer> {
-    let PeerAndHttpAddresses { peer, http } = addresses;
+async fn ask(client: &Client, cluster: ClusterId, node: NodeId, addresses: &NodeAddresses) -> Option<NodeAnswer> {
+    let NodeAddresses { peer, http } = addresses;
     let (view, connected) =
         tokio::join!(timeout(ANSWER_TIMEOUT, client.view(http)), timeout(ANSWER_TIMEOUT, TcpStream::connect(peer)));
     let address = match view {

@@ -15,7 +15,7 @@ use steadfast_raft::backup::shards_in_order;
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_raft::transport::hello::ClusterAndNodeId;
+use steadfast_raft::transport::hello::MemberId;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::meta::ClusterMap;
 use tempfile::TempDir;
@@ -58,7 +58,7 @@ impl StoppedCluster {
         Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries: lost.unwrap_or(0), _scratch: scratch })
     }
 
-    pub(super) fn first_node(&self) -> ClusterAndNodeId {
+    pub(super) fn first_node(&self) -> MemberId {
         self.nodes[0].member()
     }
 

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use steadfast_cli::command::tool::ToolSubcommandAndGlobalArgs;
+use steadfast_cli::command::tool::ToolArgs;
 use steadfast_jepsen::command::{ABOUT, HELP, JepsenCommand};
 
 fn main() -> ExitCode {
-    let ToolSubcommandAndGlobalArgs { globals, command, names_endpoints, .. } =
-        ToolSubcommandAndGlobalArgs::<JepsenCommand>::parse_or_exit("jepsen", ABOUT, HELP);
+    let ToolArgs { globals, command, names_endpoints, .. } =
+        ToolArgs::<JepsenCommand>::parse_or_exit("jepsen", ABOUT, HELP);
     // Only endpoints from the command line: a cluster named by the environment is not meant.
     command.run(&globals, names_endpoints.then_some(&globals.endpoints))
 }

@@ -41,13 +41,13 @@ impl<'de> Deserialize<'de> for Switch {
 pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(serde::Deserialize)]
     #[serde(untagged, expecting = "it must be a list of strings, or one comma-separated string")]
-    enum ListOrText {
+    enum ListSetting {
         List(Vec<String>),
         Text(String),
     }
-    Ok(Some(match ListOrText::deserialize(from)? {
-        ListOrText::List(list) => list,
-        ListOrText::Text(text) => text.split(',').map(str::to_owned).collect(),
+    Ok(Some(match ListSetting::deserialize(from)? {
+        ListSetting::List(list) => list,
+        ListSetting::Text(text) => text.split(',').map(str::to_owned).collect(),
     }))
 }
 
@@ -119,20 +119,20 @@ impl From<IntegerSetting> for u64 {
 
 impl<'de> Deserialize<'de> for ByteSizeSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrTextVisitor(PhantomData))
+        deserializer.deserialize_any(SettingVisitor(PhantomData))
     }
 }
 
 impl<'de> Deserialize<'de> for IntegerSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrTextVisitor(PhantomData))
+        deserializer.deserialize_any(SettingVisitor(PhantomData))
     }
 }
 
 /// Takes a number as it is and reads a text as [`FromStr`] does.
-struct NumberOrTextVisitor<T>(PhantomData<T>);
+struct SettingVisitor<T>(PhantomData<T>);
 
-impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrTextVisitor<T> {
+impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for SettingVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

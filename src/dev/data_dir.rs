@@ -10,7 +10,7 @@ use steadfast_cli::launch::ScratchDir;
 use steadfast_client::curl::quoted;
 
 use super::flags::DevFlags;
-use super::node::DevTokenAndCertPaths;
+use super::node::DevCredentials;
 use super::terminal::program_name;
 
 /// The file in a persistent directory that describes its cluster.
@@ -60,7 +60,7 @@ impl DevDirectory {
         matches!(self, Self::Persistent(_))
     }
 
-    pub(super) fn restart_command(&self, access: &DevTokenAndCertPaths) -> String {
+    pub(super) fn restart_command(&self, access: &DevCredentials) -> String {
         let word = |path: &Path| quoted(&path.display().to_string());
         let token = access.token_file.as_deref().map(|file| format!(" --token-file {}", word(file)));
         let token = token.unwrap_or_default();

@@ -42,7 +42,7 @@ mod terminal;
 pub(crate) use data_dir::{DevDirectoryError, hold_temp_dir_until_stdin_eof};
 
 pub(crate) use flags::{DevFlags, HELP};
-use node::DevTokenAndCertPaths;
+use node::DevCredentials;
 use signals::DevSignals;
 use terminal::print_line;
 
@@ -60,7 +60,7 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
     // The printed commands may be pasted in another directory.
     let token_file = client.token_file.as_deref().map(std::path::absolute).transpose()?;
     let certificates = flags.tls.then(|| DevClusterCertificates::create(&place.path().join("certs")));
-    let access = &DevTokenAndCertPaths { token_file, certificates: certificates.transpose()? };
+    let access = &DevCredentials { token_file, certificates: certificates.transpose()? };
     let mut nodes = startup::prepare_unstarted_cluster(&place, shape, &program, access).await?;
     let raised = tokio::select! {
         raised = startup::start_cluster(&mut nodes, shape) => raised?,

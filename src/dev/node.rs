@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use steadfast_cli::launch::{RedisPlainAndClusterAddrs, ServerProcess, is_port_free, node_start_args};
+use steadfast_cli::launch::{RedisAddresses, ServerProcess, is_port_free, node_start_args};
 use steadfast_client::api::dev::DevNodeState;
 
 use super::link::{DevReply, DevRequest, DevSocket};
@@ -23,7 +23,7 @@ const DEFAULT_ENV: [(&str, &str); 2] = [
 
 /// Credentials for clients and for peers.
 #[derive(Debug)]
-pub(super) struct DevTokenAndCertPaths {
+pub(super) struct DevCredentials {
     pub(super) token_file: Option<PathBuf>,
     pub(super) certificates: Option<DevClusterCertificates>,
 }
@@ -34,7 +34,7 @@ pub(super) struct DevNode {
     pub(super) endpoint: String,
     pub(super) http: SocketAddr,
     pub(super) peer: SocketAddr,
-    pub(super) redis: RedisPlainAndClusterAddrs,
+    pub(super) redis: RedisAddresses,
     pub(super) memcached: SocketAddr,
     pub(super) process: ServerProcess,
     command: Command,
@@ -45,9 +45,9 @@ pub(super) struct DevNode {
 }
 
 impl DevNode {
-    pub(super) fn new(id: u16, place: &Path, base_port: u16, program: &Path, access: &DevTokenAndCertPaths) -> Self {
+    pub(super) fn new(id: u16, place: &Path, base_port: u16, program: &Path, access: &DevCredentials) -> Self {
         let at = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + offset + id));
-        let (http, peer, redis) = (at(0), at(100), RedisPlainAndClusterAddrs { any: at(200), cluster: at(300) });
+        let (http, peer, redis) = (at(0), at(100), RedisAddresses { any: at(200), cluster: at(300) });
         let mut command = Command::new(program);
         command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);

@@ -16,7 +16,7 @@ use steadfast_client::{Client, ENDPOINTS_DEFAULT};
 use tokio::time::Instant;
 
 use super::data_dir::{DevDirectory, DevTopology};
-use super::node::{DevNode, DevTokenAndCertPaths};
+use super::node::{DevCredentials, DevNode};
 use super::proxy::ConsoleProxy;
 use super::terminal::program_name;
 
@@ -76,7 +76,7 @@ pub(super) async fn prepare_unstarted_cluster(
     place: &DevDirectory,
     shape: DevTopology,
     program: &Path,
-    access: &DevTokenAndCertPaths,
+    access: &DevCredentials,
 ) -> anyhow::Result<DevCluster> {
     let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access);
     let mut each: Vec<_> = (1..=shape.nodes).map(make).collect();
@@ -163,7 +163,7 @@ pub(super) fn welcome_message(
     nodes: &DevCluster,
     raised: &DevClusterStartupReport,
     place: &DevDirectory,
-    access: &DevTokenAndCertPaths,
+    access: &DevCredentials,
 ) -> String {
     let program = program_name();
     let path = place.path().display();

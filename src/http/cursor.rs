@@ -13,7 +13,7 @@ use steadfast_client::api::key::{from_key64, to_key64};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::types::{ClusterId, Database};
 use steadfast_codec::{ByteSink, ByteSource, Encode, limits};
-use steadfast_raft::node::api::{KeyScanRangeAndLimits, ReadConsistency, RequestError};
+use steadfast_raft::node::api::{ReadConsistency, RequestError, ScanRequest};
 use steadfast_raft::service::Node;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -96,7 +96,7 @@ impl KeyListCursor {
         let Some(hash) = self.hash else { return Ok(self.from) };
         let mut from = Some(Bytes::new());
         while let Some(next) = from {
-            let scan = KeyScanRangeAndLimits {
+            let scan = ScanRequest {
                 db: self.db,
                 from: next,
                 prefix: self.from.clone(),

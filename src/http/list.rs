@@ -22,8 +22,8 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, Key};
 use steadfast_raft::node::api::{
-    ForwardingMode, FoundKey, KeyContent, KeyListPage, KeyScanRangeAndLimits, ListedKey, LocalClusterStatus,
-    ReadConsistency, RequestError, ValueOrType, ValueType,
+    ForwardingMode, FoundKey, KeyContent, KeyListPage, ListedKey, LocalClusterStatus, ReadConsistency, ReportedValue,
+    RequestError, ScanRequest, ValueType,
 };
 use steadfast_raft::service::Node;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::cursor::{KeyListCursor, key_after};
 use super::kv::{self, ops};
-use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams, conflicting_params_error};
 use super::response::{HttpHandlerResult, json_response};
 
@@ -65,7 +65,7 @@ pub(super) async fn handle_list(
     let from = from.map_err(|error| list_error_to_problem(&error, &node.status().cluster()))?;
     let _turn = if scan.with_values { capacity.acquire_page_permit().await } else { None };
     let size = capacity.responses.reserve_page();
-    let scan = KeyScanRangeAndLimits { from, bytes_max: size.bytes(), ..scan };
+    let scan = ScanRequest { from, bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let with_values = scan.with_values;
     let to_problem = |error| list_error_to_problem(&error, &node.status().cluster());
@@ -103,15 +103,15 @@ async fn read_again(
     let found = node.keys().get(key, consistency, deadline).await?.body;
     Ok(found.map(|FoundKey { content, revision, expires_in }| {
         let (kind, content) = match content {
-            ValueOrType::Value(value) => (ValueType::String, Some(KeyContent::Value(value))),
-            ValueOrType::Collection(kind) => (kind, None),
+            ReportedValue::Value(value) => (ValueType::String, Some(KeyContent::Value(value))),
+            ReportedValue::Collection(kind) => (kind, None),
         };
         ListedKey { kind, content, revision, expires_in, ..listed.clone() }
     }))
 }
 
 pub(super) fn list_error_to_problem(error: &RequestError, status: &LocalClusterStatus) -> Box<Problem> {
-    request_error_to_problem(error, ReadOrWrite::Read, status)
+    request_error_to_problem(error, RequestKind::Read, status)
 }
 
 /// Returns it with its name. A list has no cheaper way to serve `lease`.
@@ -127,7 +127,7 @@ fn parse_list_request(
     uri: &Uri,
     headers: &HeaderMap,
     cluster: ClusterId,
-) -> Result<(KeyScanRangeAndLimits, KeyListCursor, Duration), Box<Problem>> {
+) -> Result<(ScanRequest, KeyListCursor, Duration), Box<Problem>> {
     let query = QueryParams::parse(uri, &KNOWN_PARAMETERS)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     require_proxy_route_mode(headers)?;
@@ -143,7 +143,7 @@ fn parse_list_request(
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let with_values = query.parse_bool_param(QueryParam::Values)?;
     let keys_max = keys_max.unwrap_or(most);
-    Ok((KeyScanRangeAndLimits { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values }, cursor, timeout))
+    Ok((ScanRequest { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values }, cursor, timeout))
 }
 
 /// Rejects a cross-shard request that disables forwarding.
@@ -211,10 +211,10 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId(7);
 
-    fn parse_target(target: &str) -> Result<KeyScanRangeAndLimits, Box<Problem>> {
+    fn parse_target(target: &str) -> Result<ScanRequest, Box<Problem>> {
         let uri: Uri = target.parse().expect("a target");
         parse_list_request(&uri, &HeaderMap::new(), CLUSTER)
-            .map(|(scan, cursor, _)| KeyScanRangeAndLimits { from: cursor.from, ..scan })
+            .map(|(scan, cursor, _)| ScanRequest { from: cursor.from, ..scan })
     }
 
     #[track_caller]
@@ -224,9 +224,9 @@ mod tests {
         assert!(problem.hint.is_some(), "{target}");
     }
 
-    fn expected_scan(from: &'static [u8], prefix: &'static [u8]) -> KeyScanRangeAndLimits {
+    fn expected_scan(from: &'static [u8], prefix: &'static [u8]) -> ScanRequest {
         let (from, prefix) = (Bytes::from_static(from), Bytes::from_static(prefix));
-        KeyScanRangeAndLimits { db: Database::ZERO, from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
+        ScanRequest { db: Database::ZERO, from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
     }
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(parse_target("/v1/kv"), Ok(expected_scan(b"", b"")));
         assert_eq!(parse_target("/v1/kv?prefix=cart%2F&start=cart/5"), Ok(expected_scan(b"cart/5", b"cart/")));
         assert_eq!(parse_target("/v1/kv?prefix64=_w&start64=_w"), Ok(expected_scan(b"\xff", b"\xff")));
-        let few = KeyScanRangeAndLimits { keys_max: 3, with_values: true, ..expected_scan(b"", b"") };
+        let few = ScanRequest { keys_max: 3, with_values: true, ..expected_scan(b"", b"") };
         assert_eq!(parse_target("/v1/kv?limit=3&values=true"), Ok(few));
         for limit in ["0", "1001", "-1", "x", ""] {
             assert_refused(&format!("/v1/kv?limit={limit}"), "bad-parameter");

@@ -20,7 +20,7 @@ use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::node::api::{
-    ForwardingMode, FoundKey, ReadConsistency, RequestError, ResponseHeader, ShardResponse, ValueOrType,
+    ForwardingMode, FoundKey, ReadConsistency, ReportedValue, RequestError, ResponseHeader, ShardResponse,
 };
 use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::WriteResult;
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::kv::ops::{self, ParsedOp};
-use super::problem::{self, ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::problem::{self, ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, json_response};
 use super::{auth, body, kv};
@@ -66,7 +66,7 @@ struct ResponseValueBudget {
 
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MgetOrBatch {
+pub(super) enum MultiKeyKind {
     Mget,
     Batch,
 }
@@ -76,7 +76,7 @@ pub(super) async fn serve_multi_key(
     app: &HttpSharedState,
     _: &HttpConnectionContext,
     request: Request,
-    kind: MgetOrBatch,
+    kind: MultiKeyKind,
 ) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
@@ -84,16 +84,16 @@ pub(super) async fn serve_multi_key(
     let deadline = started + asked.timeout;
     let body = body::read_body(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        MgetOrBatch::Mget => {
+        MultiKeyKind::Mget => {
             parse_mget_keys(asked.db, &body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect()
         }
-        MgetOrBatch::Batch => parse_batch_ops(asked.db, &body)?,
+        MultiKeyKind::Batch => parse_batch_ops(asked.db, &body)?,
     };
     let values = ResponseValueBudget::new(app.capacity.responses.new_empty_reservation());
     Ok(execute_all(&app.node.with_forwarding(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
-fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MgetOrBatch) -> Result<MultiKeyExecutionOptions, Box<Problem>> {
+fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MultiKeyKind) -> Result<MultiKeyExecutionOptions, Box<Problem>> {
     let example = kind.example_body();
     auth::check_origin(headers)?;
     body::require_json_type(headers, example)?;
@@ -104,11 +104,11 @@ fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MgetOrBatch) -> Result<Mul
         return Err(ErrorCode::BadRoute.with_hint(detail, hint));
     }
     let (known, default): (&[QueryParam], _) = match kind {
-        MgetOrBatch::Mget => (
+        MultiKeyKind::Mget => (
             &[QueryParam::Consistency, QueryParam::Db, QueryParam::MaxStaleness, QueryParam::Timeout],
             limits::READ_TIMEOUT_DEFAULT,
         ),
-        MgetOrBatch::Batch => (
+        MultiKeyKind::Batch => (
             &[QueryParam::Db, QueryParam::Sequence, QueryParam::Session, QueryParam::Timeout],
             limits::WRITE_TIMEOUT_DEFAULT,
         ),
@@ -212,7 +212,7 @@ impl ResponseValueBudget {
     }
 }
 
-impl MgetOrBatch {
+impl MultiKeyKind {
     fn example_body(self) -> &'static str {
         match self {
             Self::Mget => MGET_EXAMPLE,
@@ -234,12 +234,12 @@ async fn execute_item(
         }
         return match node.keys().get(key, consistency, deadline).await {
             Ok(read) => get_result_to_item(&read, values),
-            Err(error) => request_error_item(&error, ReadOrWrite::Read, node),
+            Err(error) => request_error_item(&error, RequestKind::Read, node),
         };
     }
     match kv::write_and_get_ttl_if_bound_hit(node, WriteRequest::single(command, predicate), deadline).await {
         Ok((written, ends_in_ms)) => write_result_to_item(&written, ends_in_ms),
-        Err(error) => request_error_item(&error, ReadOrWrite::Write, node),
+        Err(error) => request_error_item(&error, RequestKind::Write, node),
     }
 }
 
@@ -249,8 +249,8 @@ fn get_result_to_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseV
         return applied_item(404, &read.header, OpResult::Get(GetResult::default()));
     };
     let value = match &found.content {
-        ValueOrType::Value(value) => value.as_bytes(),
-        ValueOrType::Collection(kind) => return problem_item(&problem::wrong_type_error(*kind)),
+        ReportedValue::Value(value) => value.as_bytes(),
+        ReportedValue::Collection(kind) => return problem_item(&problem::wrong_type_error(*kind)),
     };
     if !values.try_take(ops::json_encoded_len(value)) {
         return exhaust_budget_and_fail_item(values);
@@ -295,7 +295,7 @@ fn write_result_to_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option
     }
 }
 
-fn request_error_item(error: &RequestError, wanted: ReadOrWrite, node: &Node) -> Item {
+fn request_error_item(error: &RequestError, wanted: RequestKind, node: &Node) -> Item {
     problem_item(&request_error_to_problem(error, wanted, &node.status().cluster()))
 }
 
@@ -381,18 +381,18 @@ mod tests {
         let read = parse_params;
         let parse = |target: &str, headers: &HeaderMap, kind| read(&target.parse().expect("a target"), headers, kind);
         let stale = "/v1/mget?consistency=stale&timeout=1s";
-        let asked = parse(stale, &json, MgetOrBatch::Mget).expect("good input");
+        let asked = parse(stale, &json, MultiKeyKind::Mget).expect("good input");
         assert_eq!(asked.consistency, ReadConsistency::Stale { max_staleness: None, min_applied: None });
-        assert_refused(parse("/v1/batch", &HeaderMap::new(), MgetOrBatch::Batch), 415, "not-json");
+        assert_refused(parse("/v1/batch", &HeaderMap::new(), MultiKeyKind::Batch), 415, "not-json");
         let consistency = "/v1/batch?consistency=stale";
-        assert_refused(parse(consistency, &json, MgetOrBatch::Batch), 400, "unknown-parameter");
+        assert_refused(parse(consistency, &json, MultiKeyKind::Batch), 400, "unknown-parameter");
         // Before reading, so a client that waits for 100 Continue never sends it.
         let mut large = json.clone();
         large.insert("content-length", (BODY_BYTES_MAX + 1).into());
-        assert_refused(parse("/v1/batch", &large, MgetOrBatch::Batch), 413, "too-large");
+        assert_refused(parse("/v1/batch", &large, MultiKeyKind::Batch), 413, "too-large");
         let mut redirect = json;
         redirect.insert("steadfast-route", HeaderValue::from_static("redirect"));
-        assert_refused(parse("/v1/mget", &redirect, MgetOrBatch::Mget), 400, "bad-route");
+        assert_refused(parse("/v1/mget", &redirect, MultiKeyKind::Mget), 400, "bad-route");
     }
 
     #[test]

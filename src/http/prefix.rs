@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::kv::ops;
-use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, json_response, write_outcome_label};
 use super::{auth, body, list};
@@ -77,7 +77,7 @@ fn parse_prefix_body(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
 fn prefix_error_to_problem(app: &HttpSharedState, error: &DeletePrefixError) -> Box<Problem> {
     match error {
         DeletePrefixError::NotApplied(error) => {
-            request_error_to_problem(error, ReadOrWrite::Write, &app.node.status().cluster())
+            request_error_to_problem(error, RequestKind::Write, &app.node.status().cluster())
         }
         DeletePrefixError::Interrupted(error) => {
             let title = "Some keys may have been deleted";

@@ -36,7 +36,7 @@ use steadfast_state::permissions::RequiredAccess;
 
 use super::control::{self, activity, backup, cache, init, libraries, membership, namespaces, shards, status, users};
 use super::events::{changes, channels, leaders, watch};
-use super::multi_key::{self, MgetOrBatch};
+use super::multi_key::{self, MultiKeyKind};
 use super::route::RouteHandler::{self, Call, Immediate, PerNode, View};
 use super::route::{BodyKind, HttpRoute, ResponseSpec, declare_route, event_stream_body, json_body};
 use super::{bulk, kv, list, prefix, sessions};
@@ -271,14 +271,14 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .body(json_body::<CommandRequest>())
         .responses(&[ok_json_response::<CommandAnswer>("It was executed."), REDIRECT])
         .error_statuses(&[400, 403, 408, 409, 412, 413, 415, 421, 503, 504, 507]),
-    declare_route("POST", "/v1/mget", "mget", call!(multi_key::serve_multi_key, MgetOrBatch::Mget))
+    declare_route("POST", "/v1/mget", "mget", call!(multi_key::serve_multi_key, MultiKeyKind::Mget))
         .summary("Reads multiple keys independently.")
         .with_metric_label_and_access("mget", RequiredAccess::Read)
         .parameters(&["consistency", "max_staleness", "db", "timeout", "route_many"])
         .body(json_body::<MgetRequest>())
         .responses(MULTI_KEY_RESPONSES)
         .error_statuses(&[400, 403, 408, 413, 415, 422, 503]),
-    declare_route("POST", "/v1/batch", "batch", call!(multi_key::serve_multi_key, MgetOrBatch::Batch))
+    declare_route("POST", "/v1/batch", "batch", call!(multi_key::serve_multi_key, MultiKeyKind::Batch))
         .summary("Runs multiple independent operations.")
         .with_metric_label_and_access("batch", RequiredAccess::Write)
         .parameters(&["db", "timeout", "route_many"])

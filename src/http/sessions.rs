@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::modifiers::parse_idempotency_key;
-use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::query::{QueryParam, QueryParams, bad_escape_error, conflicting_params_error};
 use super::response::{HttpHandlerResult, is_mutating, json_response};
 use super::{auth, body, kv};
@@ -174,11 +174,11 @@ fn parse_wait(query: &QueryParams<'_>, timeout: Duration) -> Result<LockWait, Bo
 }
 
 fn write_problem(app: &HttpSharedState) -> impl FnOnce(RequestError) -> Box<Problem> {
-    move |error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster())
+    move |error| request_error_to_problem(&error, RequestKind::Write, &app.node.status().cluster())
 }
 
 fn read_problem(app: &HttpSharedState) -> impl FnOnce(RequestError) -> Box<Problem> {
-    move |error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status().cluster())
+    move |error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster())
 }
 
 fn empty_response(status: StatusCode) -> Response {

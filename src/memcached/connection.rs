@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::parser::MemcachedParser;
-use super::request::{Expiry, Format, MemcachedCommand as Command, MemcachedRequest, OperationAndArgs, StoreMode};
+use super::request::{Expiry, Format, MemcachedCommand as Command, MemcachedRequest, OperationCall, StoreMode};
 use super::response::{MemcachedError, MemcachedResponse as Response};
 use super::{binary, meta, stats, text};
 use crate::access::audit::AuditActor;
@@ -164,7 +164,7 @@ impl MemcachedSession {
     }
 
     /// Checks each call by itself, so that a refusal does not fail others in its batch.
-    fn check_call(&self, (operation, args): OperationAndArgs) -> Result<RedisCall, Failure> {
+    fn check_call(&self, (operation, args): OperationCall) -> Result<RedisCall, Failure> {
         let check = || {
             let call = self.port.node.commands().parse_call(Database::ZERO, operation.name.as_bytes(), args)?;
             self.login.node.authorize(|rights| rights.check_call(&call))?;
@@ -215,7 +215,7 @@ impl MemcachedSession {
 
     /// Returns the response of a read once it is known who replaces the item. If that cannot be decided, as for a user
     /// who may only read, the read still holds.
-    async fn ask_to_recache(&self, request: &MemcachedRequest, call: OperationAndArgs, read: Response) -> Response {
+    async fn ask_to_recache(&self, request: &MemcachedRequest, call: OperationCall, read: Response) -> Response {
         let Ok(call) = self.check_call(call) else { return read };
         let asked = self
             .login

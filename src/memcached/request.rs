@@ -112,7 +112,7 @@ pub(super) enum RequestHead {
     Fatal(MemcachedRequest),
 }
 
-pub(super) type OperationAndArgs = (&'static CommandSpec, Vec<Bytes>);
+pub(super) type OperationCall = (&'static CommandSpec, Vec<Bytes>);
 
 impl MemcachedRequest {
     pub(super) fn new(command: MemcachedCommand, format: Format) -> Self {
@@ -138,7 +138,7 @@ impl MemcachedRequest {
     }
 
     /// Returns its call, if it is about an item, and moves the value there.
-    pub(super) fn take_call(&mut self) -> Option<OperationAndArgs> {
+    pub(super) fn take_call(&mut self) -> Option<OperationCall> {
         use MemcachedCommand as Command;
         let mut args = CallArgs(Vec::with_capacity(if self.command == Command::Get { 1 } else { 6 }));
         args.0.push(self.key.clone());
@@ -207,7 +207,7 @@ impl MemcachedRequest {
         &self,
         response: &MemcachedResponse,
         now_ms: impl FnOnce() -> u64,
-    ) -> Option<OperationAndArgs> {
+    ) -> Option<OperationCall> {
         if !self.may_recache() {
             return None;
         }

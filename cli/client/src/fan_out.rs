@@ -36,13 +36,13 @@ pub(super) struct EncodedBatchItem {
 
 /// What requests with such items have in common.
 #[derive(Clone, Debug)]
-pub(super) struct BatchUrlAndListField {
+pub(super) struct BatchRoute {
     pub(super) target: String,
     /// The name of the list in their bodies.
     pub(super) list_field: &'static str,
 }
 
-impl BatchUrlAndListField {
+impl BatchRoute {
     fn build_request<'a>(&self, pieces: impl Iterator<Item = &'a EncodedBatchItem>) -> ApiRequest {
         let (mut body, mut reads) = (format!("{{\"{}\":[", self.list_field).into_bytes(), true);
         for (place, piece) in pieces.enumerate() {
@@ -62,7 +62,7 @@ impl Client {
     /// Sends as many requests as these items need. The answer has an item for each, in order.
     pub(super) async fn send_in_batches(
         &self,
-        frame: &BatchUrlAndListField,
+        frame: &BatchRoute,
         pieces: &[EncodedBatchItem],
     ) -> Result<ManyAnswer, ClientError> {
         let (mut results, mut rest) = (Vec::with_capacity(pieces.len()), pieces);
@@ -88,7 +88,7 @@ impl Client {
     /// Sends items to their leaders concurrently, if this client routes.
     async fn fan_out_to_leaders(
         &self,
-        frame: &BatchUrlAndListField,
+        frame: &BatchRoute,
         pieces: &[EncodedBatchItem],
     ) -> Result<ManyAnswer, ClientError> {
         let Some(router) = self.router.as_deref().filter(|_| !pieces.is_empty()) else {

@@ -21,10 +21,11 @@ const AVOID_PERIOD: Duration = Duration::from_secs(5);
 
 /// Recent health of the nodes, shared by a client's clones.
 #[derive(Debug)]
-pub(super) struct SharedEndpointHealthTracker(Mutex<HedgeDelayAndEndpointHealth>);
+pub(super) struct SharedEndpointHealthTracker(Mutex<HealthState>);
 
+/// What a client has learnt about how fast its endpoints answer.
 #[derive(Debug)]
-struct HedgeDelayAndEndpointHealth {
+struct HealthState {
     /// The hedging delay.
     hedge_delay: Duration,
     nodes: BTreeMap<String, EndpointResponsiveness>,
@@ -38,7 +39,7 @@ enum EndpointResponsiveness {
 
 impl Default for SharedEndpointHealthTracker {
     fn default() -> Self {
-        Self(Mutex::new(HedgeDelayAndEndpointHealth { hedge_delay: HEDGE_DELAY_MIN, nodes: BTreeMap::new() }))
+        Self(Mutex::new(HealthState { hedge_delay: HEDGE_DELAY_MIN, nodes: BTreeMap::new() }))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Calls about many keys at once.
 
-use super::fan_out::{BatchUrlAndListField, EncodedBatchItem};
+use super::fan_out::{BatchRoute, EncodedBatchItem};
 use super::kv::Consistency;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::key::to_key64;
@@ -24,7 +24,7 @@ impl Client {
     pub async fn mget(&self, keys: &[Vec<u8>], consistency: Consistency) -> Result<ManyAnswer, ClientError> {
         let mut target = MGET_PATH.to_owned();
         consistency.append_query_parameters(&mut target);
-        let frame = BatchUrlAndListField { target, list_field: "keys64" };
+        let frame = BatchRoute { target, list_field: "keys64" };
         let piece = |key: &Vec<u8>| EncodedBatchItem {
             slot: Some(slot::of(key)),
             is_read_only: true,
@@ -52,7 +52,7 @@ impl Client {
     /// order. A routed client sends to the leaders concurrently; if one does not respond, its items
     /// report their outcome. After a failed request no more are sent.
     pub async fn batch(&self, ops: Vec<Op>) -> Result<ManyAnswer, ClientError> {
-        let frame = BatchUrlAndListField { target: BATCH_PATH.to_owned(), list_field: "ops" };
+        let frame = BatchRoute { target: BATCH_PATH.to_owned(), list_field: "ops" };
         let piece = |op: &Op| EncodedBatchItem {
             slot: op.key().map(|key| slot::of(&key)),
             is_read_only: matches!(op, Op::Get(_)),

@@ -29,9 +29,9 @@ use crate::output::style::{OutputFormat, TerminalStyle};
 
 /// How a change is asked for that has an end to wait for.
 #[derive(Clone, Debug, clap::Args)]
-pub struct ConfirmAndWaitFlags {
+pub struct AwaitedChangeFlags {
     #[command(flatten)]
-    pub(super) ask: DryRunYesReasonFlags,
+    pub(super) ask: ChangeFlags,
 
     /// Wait for completion and show progress; Ctrl-C only stops waiting
     #[arg(long)]
@@ -40,7 +40,7 @@ pub struct ConfirmAndWaitFlags {
 
 /// How any change is asked for.
 #[derive(Clone, Debug, clap::Args)]
-pub struct DryRunYesReasonFlags {
+pub struct ChangeFlags {
     /// Show the plan without applying it
     #[arg(long)]
     dry_run: bool,
@@ -54,7 +54,7 @@ pub struct DryRunYesReasonFlags {
     reason: Option<String>,
 }
 
-impl ConfirmAndWaitFlags {
+impl AwaitedChangeFlags {
     /// Plans a change, then confirms and starts it as the flags request.
     pub(super) async fn plan_and_execute(
         self,
@@ -62,7 +62,7 @@ impl ConfirmAndWaitFlags {
         client: &Client,
         quiet: bool,
     ) -> Result<CliCommandResult, CliError> {
-        let DryRunYesReasonFlags { dry_run, yes, reason } = self.ask;
+        let ChangeFlags { dry_run, yes, reason } = self.ask;
         if dry_run {
             let plan = client.plan(&change).await?;
             return Ok(CliCommandResult::Membership(MembershipCliOutput::Planned { change, plan }));

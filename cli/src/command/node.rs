@@ -1,7 +1,7 @@
 //! `steadfast node` and `steadfast placement`
 
 use super::args::parse_node_id;
-use super::change::{ConfirmAndWaitFlags, DryRunYesReasonFlags};
+use super::change::{AwaitedChangeFlags, ChangeFlags};
 use super::error::CliError;
 use crate::client::Client;
 use crate::client::membership::Change;
@@ -99,7 +99,7 @@ pub enum NodeSubcommand {
         #[arg(value_name = "PEER_HOST:PORT")]
         peer: String,
         #[command(flatten)]
-        options: ConfirmAndWaitFlags,
+        options: AwaitedChangeFlags,
     },
     /// Move a node's replicas away and remove it
     #[command(long_about = REMOVE_HELP)]
@@ -114,7 +114,7 @@ pub enum NodeSubcommand {
         #[arg(long = "with", value_name = "PEER_HOST:PORT")]
         peer: String,
         #[command(flatten)]
-        options: ConfirmAndWaitFlags,
+        options: AwaitedChangeFlags,
     },
     /// Move leadership off a node and give it no new replicas, for maintenance
     #[command(long_about = DRAIN_HELP)]
@@ -130,7 +130,7 @@ pub struct NodeChangeArgs {
     #[arg(value_name = "ID", value_parser = parse_node_id)]
     node: u32,
     #[command(flatten)]
-    options: ConfirmAndWaitFlags,
+    options: AwaitedChangeFlags,
 }
 
 impl NodeSubcommand {
@@ -183,10 +183,10 @@ Examples:
 pub enum PlacementSubcommand {
     /// Pause replica moves
     #[command(long_about = PAUSE_HELP)]
-    Pause(DryRunYesReasonFlags),
+    Pause(ChangeFlags),
     /// Resume replica moves
     #[command(long_about = RESUME_HELP)]
-    Resume(DryRunYesReasonFlags),
+    Resume(ChangeFlags),
 }
 
 impl PlacementSubcommand {
@@ -195,6 +195,6 @@ impl PlacementSubcommand {
             Self::Pause(ask) => (Change::Pause, ask),
             Self::Resume(ask) => (Change::Resume, ask),
         };
-        ConfirmAndWaitFlags { ask, wait: false }.plan_and_execute(change, client, quiet).await
+        AwaitedChangeFlags { ask, wait: false }.plan_and_execute(change, client, quiet).await
     }
 }

@@ -1,6 +1,6 @@
 //! Support for external subcommands: `steadfast NAME ...` runs `steadfast-NAME ...`.
 //!
-//! Such a program accepts the global options ([`ToolSubcommandAndGlobalArgs`]), locates its sibling executables
+//! Such a program accepts the global options ([`ToolArgs`]), locates its sibling executables
 //! ([`find_tool_executable`]), and describes its arguments for shell completion ([`CommandCompletionSpec`]).
 
 use std::env;
@@ -64,7 +64,7 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
 
 /// What was typed behind `steadfast NAME`, and the options of all commands, wherever they stand.
 #[derive(Debug, clap::Parser)]
-pub struct ToolSubcommandAndGlobalArgs<C: clap::Subcommand> {
+pub struct ToolArgs<C: clap::Subcommand> {
     /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = ArgAction::Count)]
     verbose: u8,
@@ -79,7 +79,7 @@ pub struct ToolSubcommandAndGlobalArgs<C: clap::Subcommand> {
     pub command: C,
 }
 
-impl<C: clap::Subcommand> ToolSubcommandAndGlobalArgs<C> {
+impl<C: clap::Subcommand> ToolArgs<C> {
     /// Parses the arguments of `steadfast NAME`. Prints and exits on errors, help and descriptions.
     pub fn parse_or_exit(name: &'static str, about: &'static str, help: &'static str) -> Self {
         let command = Self::command().name(name).about(about);

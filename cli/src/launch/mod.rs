@@ -9,7 +9,7 @@ mod process;
 mod ready;
 mod scratch;
 
-pub use node::{RedisPlainAndClusterAddrs, die_with_parent, node_start_args};
+pub use node::{RedisAddresses, die_with_parent, node_start_args};
 pub use ports::{claim_port, find_free_port_range, is_port_free};
 pub use process::ServerProcess;
 pub use ready::{ServerStartupWaitError, block_until_ready, wait_until_ready};

@@ -7,8 +7,9 @@ use std::path::Path;
 
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
+/// Where a node listens for plain Redis clients, and for cluster clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RedisPlainAndClusterAddrs {
+pub struct RedisAddresses {
     /// For clients that ask any node.
     pub any: SocketAddr,
     /// For clients of Redis Cluster, which ask the leader.
@@ -22,10 +23,10 @@ pub fn node_start_args(
     data: &Path,
     http: SocketAddr,
     peer: SocketAddr,
-    redis: Option<RedisPlainAndClusterAddrs>,
+    redis: Option<RedisAddresses>,
 ) -> Vec<OsString> {
     let mut addresses = vec![("--http", http), ("--peer", peer)];
-    if let Some(RedisPlainAndClusterAddrs { any, cluster }) = redis {
+    if let Some(RedisAddresses { any, cluster }) = redis {
         addresses.extend([("--redis", any), ("--redis-cluster", cluster)]);
     }
     let mut args = vec!["start".into(), "--data".into(), data.into()];

@@ -134,7 +134,7 @@ pub(crate) fn print_stdout(text: &str) {
 mod tests {
     use std::fs;
 
-    use steadfast_cli::command::tool::ToolSubcommandAndGlobalArgs;
+    use steadfast_cli::command::tool::ToolArgs;
 
     use super::check::{check_and_write_results, format_results, history_to_edn, read_history, verdict_exit_code};
     use super::*;
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn help_of_every_command_has_examples_that_parse() {
-        let line = <ToolSubcommandAndGlobalArgs<JepsenCommand> as clap::CommandFactory>::command();
+        let line = <ToolArgs<JepsenCommand> as clap::CommandFactory>::command();
         let mut helps = vec![HELP.to_owned()];
         for command in line.get_subcommands().filter(|it| it.get_name() != "help") {
             helps.push(command.get_long_about().map(ToString::to_string).unwrap_or_default());

@@ -427,9 +427,9 @@ mod tests {
     /// A directory with one segment: a head, three batches and an empty one.
     fn sample_data_dir() -> tempfile::TempDir {
         let root = tempfile::tempdir().expect("a temporary directory");
-        let (log, shelf) = (root.path().join("log"), root.path().join("snapshots/1/7"));
+        let (log, snapshot) = (root.path().join("log"), root.path().join("snapshots/1/7"));
         fs::create_dir_all(&log).expect("a directory");
-        fs::create_dir_all(&shelf).expect("a directory");
+        fs::create_dir_all(&snapshot).expect("a directory");
         let mut bytes = vec![0; 8 * BLOCK_BYTES];
         for (i, length) in [(0_u8, 50_u32), (1, 60), (2, 5000), (4, 70), (5, 0)] {
             let block = &mut bytes[usize::from(i) * BLOCK_BYTES..];
@@ -438,7 +438,7 @@ mod tests {
             block[LENGTH_FIELD].copy_from_slice(&length.to_le_bytes());
         }
         fs::write(log.join("1.log"), bytes).expect("a file");
-        fs::write(shelf.join("db"), [7; 100]).expect("a file");
+        fs::write(snapshot.join("db"), [7; 100]).expect("a file");
         root
     }
 

@@ -19,7 +19,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use steadfast_cli::launch::{RedisPlainAndClusterAddrs, find_free_port_range};
+use steadfast_cli::launch::{RedisAddresses, find_free_port_range};
 use tokio::net::TcpListener;
 
 use crate::workload::WorkloadProtocol;
@@ -302,9 +302,9 @@ impl Drop for TestEnvironment {
 }
 
 impl JepsenEnvironmentSpec {
-    fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisPlainAndClusterAddrs> {
+    fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisAddresses> {
         let at = |distance| SocketAddr::new(http.ip(), http.port() + distance);
-        let ports = RedisPlainAndClusterAddrs { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
+        let ports = RedisAddresses { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
         (self.protocol == WorkloadProtocol::Redis).then_some(ports)
     }
 

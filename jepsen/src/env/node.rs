@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use rustix::process::Signal;
-use steadfast_cli::launch::{RedisPlainAndClusterAddrs, ServerProcess, node_start_args, wait_until_ready};
+use steadfast_cli::launch::{RedisAddresses, ServerProcess, node_start_args, wait_until_ready};
 
 use crate::env::clock::LibfaketimeClockControl;
 use crate::env::process::ProcessIdentity;
@@ -28,7 +28,7 @@ pub(crate) struct TestNodeConfig {
     /// The address advertised to peers.
     pub(crate) advertise_peer: SocketAddr,
     /// Where it listens for clients that speak the Redis protocol, if it does.
-    pub(crate) redis: Option<RedisPlainAndClusterAddrs>,
+    pub(crate) redis: Option<RedisAddresses>,
     pub(crate) memcached: Option<SocketAddr>,
     pub(crate) data: PathBuf,
     /// The command prefix that starts the program in its namespace.

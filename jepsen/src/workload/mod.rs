@@ -41,7 +41,7 @@ use steadfast_cli::api::slot;
 use steadfast_cli::client::kv::Condition;
 use steadfast_cli::client::token::Token;
 use steadfast_cli::client::{Client, ClientError};
-use steadfast_cli::launch::RedisPlainAndClusterAddrs;
+use steadfast_cli::launch::RedisAddresses;
 use tokio::task::JoinSet;
 
 use crate::history::{HistoryRecorder, ReadMode};
@@ -414,7 +414,7 @@ pub(crate) struct JepsenNodeEndpoints {
     /// Where it serves clients over HTTP.
     pub(crate) endpoint: String,
     /// Where it serves those that speak the Redis protocol, if it does.
-    pub(crate) redis: Option<RedisPlainAndClusterAddrs>,
+    pub(crate) redis: Option<RedisAddresses>,
     pub(crate) memcached: Option<SocketAddr>,
     /// The id of its node; 0, which is no id: it belongs to no cluster.
     node: Arc<AtomicU32>,

@@ -24,9 +24,9 @@ pub trait CustomFieldCodec<T> {
 
 /// A value, to be encoded in the format `F`.
 #[derive(Debug)]
-pub struct ValueWithCodec<'a, F, T>(pub F, pub &'a T);
+pub struct Formatted<'a, F, T>(pub F, pub &'a T);
 
-impl<T, F: CustomFieldCodec<T>> Encode for ValueWithCodec<'_, F, T> {
+impl<T, F: CustomFieldCodec<T>> Encode for Formatted<'_, F, T> {
     fn put(&self, out: &mut impl ByteSink) {
         self.0.put(self.1, out);
     }

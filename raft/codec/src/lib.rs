@@ -26,9 +26,9 @@ pub mod types;
 mod tests;
 
 pub use self::formats::{
-    ConvertingCodec, CustomFieldCodec, KeyNameCodec, LIST32, LengthPrefixedListCodec, LongListCodec, MILLIS32,
-    MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,
-    ValidatedListCodec, ValueWithCodec,
+    ConvertingCodec, CustomFieldCodec, Formatted, KeyNameCodec, LIST32, LengthPrefixedListCodec, LongListCodec,
+    MILLIS32, MILLIS64, NODE_OR_ZERO, NODES, OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec,
+    ValidatedListCodec,
 };
 
 /// Most items of a list that memory is reserved for before they are read.
@@ -275,9 +275,9 @@ impl<B: Buf + AsRef<[u8]>> ByteSource for B {
 
 /// A sink or source whose integers are little-endian, as those of the write-ahead log are.
 #[derive(Debug)]
-pub struct LittleEndianSinkOrSource<T>(pub T);
+pub struct LittleEndian<T>(pub T);
 
-impl<S: ByteSink> ByteSink for LittleEndianSinkOrSource<&mut S> {
+impl<S: ByteSink> ByteSink for LittleEndian<&mut S> {
     const LITTLE_ENDIAN: bool = true;
 
     #[inline]
@@ -286,7 +286,7 @@ impl<S: ByteSink> ByteSink for LittleEndianSinkOrSource<&mut S> {
     }
 }
 
-impl<S: ByteSource> ByteSource for LittleEndianSinkOrSource<S> {
+impl<S: ByteSource> ByteSource for LittleEndian<S> {
     const LITTLE_ENDIAN: bool = true;
 
     #[inline]

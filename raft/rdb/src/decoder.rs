@@ -25,20 +25,20 @@ pub struct RdbStringLimits {
 
 /// A string that was read up to a limit.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TruncatedBytesWithFullLength {
+pub struct StringHead {
     /// All of it, or at most the beginning of one that exceeds the limit.
     pub head: Vec<u8>,
     pub len: u64,
 }
 
-impl TruncatedBytesWithFullLength {
+impl StringHead {
     /// Whether it is within the limit.
     pub fn is_whole(&self) -> bool {
         self.head.len() as u64 == self.len
     }
 }
 
-impl From<Vec<u8>> for TruncatedBytesWithFullLength {
+impl From<Vec<u8>> for StringHead {
     fn from(bytes: Vec<u8>) -> Self {
         Self { len: bytes.len() as u64, head: bytes }
     }
@@ -64,16 +64,16 @@ impl RdbDecoder<&[u8]> {
 
 impl<R: Read> RdbDecoder<R> {
     /// Reads a key, a value or an item.
-    pub fn read_string(&mut self) -> io::Result<TruncatedBytesWithFullLength> {
+    pub fn read_string(&mut self) -> io::Result<StringHead> {
         self.read_string_up_to(self.limits.string_bytes_max)
     }
 
-    pub(crate) fn read_string_up_to(&mut self, bytes_max: usize) -> io::Result<TruncatedBytesWithFullLength> {
+    pub(crate) fn read_string_up_to(&mut self, bytes_max: usize) -> io::Result<StringHead> {
         let integer = match self.read_string_header()? {
             RdbStringHeader::Length(len) => {
                 let head = self.read_bytes(usize::try_from(len).unwrap_or(usize::MAX).min(bytes_max))?;
                 self.skip(len - head.len() as u64)?;
-                return Ok(TruncatedBytesWithFullLength { head, len });
+                return Ok(StringHead { head, len });
             }
             RdbStringHeader::Encoding(RDB_ENC_LZF) => return self.read_compressed_string(bytes_max),
             RdbStringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.read_fixed_bytes()?).into(),
@@ -84,17 +84,17 @@ impl<R: Read> RdbDecoder<R> {
         Ok(integer.to_string().into_bytes().into())
     }
 
-    fn read_compressed_string(&mut self, bytes_max: usize) -> io::Result<TruncatedBytesWithFullLength> {
+    fn read_compressed_string(&mut self, bytes_max: usize) -> io::Result<StringHead> {
         let [compressed_len, len] = self.read_lengths()?;
         let Some(len) = usize::try_from(len).ok().filter(|len| *len <= bytes_max) else {
             self.skip(compressed_len)?;
-            return Ok(TruncatedBytesWithFullLength { head: Vec::new(), len });
+            return Ok(StringHead { head: Vec::new(), len });
         };
         let invalid = || corrupt_data_error("a compressed string is corrupt");
         // At worst, each byte is a literal run of its own.
         let compressed_len = usize::try_from(compressed_len).ok().filter(|it| *it <= 2 * len);
         let compressed = self.read_bytes(compressed_len.ok_or_else(invalid)?)?;
-        decompress_lzf(&compressed, len).map(TruncatedBytesWithFullLength::from).ok_or_else(invalid)
+        decompress_lzf(&compressed, len).map(StringHead::from).ok_or_else(invalid)
     }
 
     pub(crate) fn skip_string(&mut self) -> io::Result<()> {

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use crc::{Digest, Table};
 
 use crate::collection::RdbCollectionEncoding;
-use crate::decoder::{RdbDecoder, RdbStringLimits, TruncatedBytesWithFullLength, corrupt_data_error};
+use crate::decoder::{RdbDecoder, RdbStringLimits, StringHead, corrupt_data_error};
 use crate::item::RdbCollectionItem;
 use crate::payload::CRC64;
 use crate::types::{RDB_TYPE_ARRAY, RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
@@ -52,7 +52,7 @@ pub fn is_rdb(head: &[u8]) -> bool {
 pub enum RdbRecord {
     Key(RdbKeyValueEntry),
     /// The code of a function library.
-    Library(TruncatedBytesWithFullLength),
+    Library(StringHead),
     /// What a module stores outside keys was skipped. This is the name of its type.
     ModuleData(String),
     /// Slots that Valkey was still receiving from another node: their keys in this file are incomplete.
@@ -62,17 +62,18 @@ pub enum RdbRecord {
 #[derive(Debug)]
 pub struct RdbKeyValueEntry {
     pub database: u64,
-    pub name: TruncatedBytesWithFullLength,
+    pub name: StringHead,
     pub expires_at_ms: Option<u64>,
     /// Whether modules have attached data to it, which was skipped.
     pub has_metadata: bool,
-    pub value: RdbStringOrValueEncoding,
+    pub value: RdbValueStart,
 }
 
+/// How a value in an RDB file begins: all of a string, or the encoding of what follows.
 #[derive(Debug)]
-pub enum RdbStringOrValueEncoding {
+pub enum RdbValueStart {
     /// Integers are in decimal.
-    String(TruncatedBytesWithFullLength),
+    String(StringHead),
     /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another record.
     Collection(RdbCollectionEncoding),
     /// A module's value or an array, which was skipped. This is the name of its type.
@@ -175,19 +176,19 @@ impl<R: Read> RdbFileReader<R> {
         encoding.read(&mut self.decoder, emit)
     }
 
-    fn read_or_begin_value(&mut self, rdb_type: u8) -> io::Result<RdbStringOrValueEncoding> {
+    fn read_or_begin_value(&mut self, rdb_type: u8) -> io::Result<RdbValueStart> {
         match rdb_type {
-            RDB_TYPE_STRING => self.decoder.read_string().map(RdbStringOrValueEncoding::String),
+            RDB_TYPE_STRING => self.decoder.read_string().map(RdbValueStart::String),
             RDB_TYPE_MODULE_2 => {
                 let name = module_type_name(self.decoder.read_length()?);
-                self.skip_module_data().map(|()| RdbStringOrValueEncoding::OtherType(name))
+                self.skip_module_data().map(|()| RdbValueStart::OtherType(name))
             }
             RDB_TYPE_ARRAY if !self.is_valkey => {
-                self.skip_array().map(|()| RdbStringOrValueEncoding::OtherType("array".to_owned()))
+                self.skip_array().map(|()| RdbValueStart::OtherType("array".to_owned()))
             }
-            RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbStringOrValueEncoding::Zipmap),
+            RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbValueStart::Zipmap),
             _ => RdbCollectionEncoding::new(rdb_type, self.is_valkey)
-                .map(RdbStringOrValueEncoding::Collection)
+                .map(RdbValueStart::Collection)
                 .ok_or_else(|| corrupt_data_error(&format!("it has a value of the unknown type {rdb_type}"))),
         }
     }

@@ -26,7 +26,7 @@ mod stream;
 pub mod types;
 
 pub use collection::{CollectionKind, RdbCollectionEncoding};
-pub use decoder::{RdbDecoder, RdbStringLimits, TruncatedBytesWithFullLength, malformed_collection_error};
-pub use file::{RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringOrValueEncoding, SIGNATURE_BYTES, is_rdb};
+pub use decoder::{RdbDecoder, RdbStringLimits, StringHead, malformed_collection_error};
+pub use file::{RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbValueStart, SIGNATURE_BYTES, is_rdb};
 pub use item::{RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata};
 pub use payload::DumpPayload;

@@ -13,9 +13,9 @@ use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::namespace::NamespaceViolation;
 use steadfast_state::entry::session::SessionError;
 use steadfast_state::machine::meta::NodePhase;
-pub use steadfast_state::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
+pub use steadfast_state::values::collection::{Collection, KeyContent, ReportedValue, ValueType};
 
-pub use crate::replica::read::scan::{CollectionItemPage, KeyScanRangeAndLimits, ListedKey, ShardScanPage};
+pub use crate::replica::read::scan::{CollectionItemPage, ListedKey, ScanRequest, ShardScanPage};
 pub use crate::replica::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse, WriteTimings};
 use crate::sys::net::PeerAddress;
 use crate::transport::exchange::ReplicaReport;

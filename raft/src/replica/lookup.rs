@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use steadfast_codec::types::{Database, Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::commands::key::exists::KEYVERSION;
-use steadfast_state::context::CommandLimitsAndSeed;
+use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
@@ -152,7 +152,7 @@ impl ReadQuery for Vec<RedisCall> {
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> UnconfirmedReadResult<Self::Body> {
-        let context = CommandLimitsAndSeed::with_default_limits(runtime::task_rng().random());
+        let context = CommandContext::with_default_limits(runtime::task_rng().random());
         let quick = {
             let (header, content) = shard.response_header_and_state();
             run_read_commands(header, &content.state, self, stamp(&content.state), context.with_quick_limits())
@@ -417,7 +417,7 @@ fn run_read_commands(
     state: &ShardStateMachine,
     calls: &[RedisCall],
     stamp: Option<LogTime>,
-    context: CommandLimitsAndSeed,
+    context: CommandContext,
 ) -> UnconfirmedReadResult<Vec<RedisReply>> {
     let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
     Ok(state.run_reads(calls, now, context)?.map(|outputs| (header, outputs)))

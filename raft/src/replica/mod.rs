@@ -86,7 +86,7 @@ use self::snapshots::snapshot_data::SnapshotData;
 use self::time::ShardClock;
 use self::types::OpenraftTypeConfig;
 use self::write::capacity::NodeMemoryCapacity;
-use self::write::eviction::EvictionBudgetAndReadTracker;
+use self::write::eviction::EvictionTracker;
 use self::write::headroom::MemoryHeadroom;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
@@ -161,7 +161,7 @@ struct ShardInner {
     metrics: RaftMetricsReceiver,
     server_metrics: RaftServerMetricsReceiver,
     replica: Arc<SharedReplicaState>,
-    eviction: Arc<EvictionBudgetAndReadTracker>,
+    eviction: Arc<EvictionTracker>,
     log: GroupLog,
     snapshots: ShardSnapshots,
     proposer: Proposer,
@@ -234,7 +234,7 @@ impl Shard {
             .map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
         let counts = Arc::new(ShardCounters::default());
         let (snapshot_requests, askers) = mpsc::channel(limits::SNAPSHOT_WAITERS_MAX);
-        let eviction = Arc::new(EvictionBudgetAndReadTracker::new(Arc::clone(&replica)));
+        let eviction = Arc::new(EvictionTracker::new(Arc::clone(&replica)));
         let (proposer, propose_loop) = write::propose::proposal_queue(
             raft.clone(),
             Arc::clone(&time),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, Revision, ShardId, SlotMapEpoch, TtlMs, Value};
-use steadfast_state::values::collection::ValueOrType;
+use steadfast_state::values::collection::ReportedValue;
 
 /// A shard's answer, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub struct WriteTimings {
 /// What a read found under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundKey {
-    pub content: ValueOrType,
+    pub content: ReportedValue,
     pub revision: Revision,
     /// What is left of its time to live, if it has one. At least 1 ms.
     pub expires_in: Option<TtlMs>,
@@ -91,6 +91,6 @@ impl ResponseHeader {
 
 impl FoundKey {
     pub fn string_value(&self) -> Option<&Value> {
-        if let ValueOrType::Value(value) = &self.content { Some(value) } else { None }
+        if let ReportedValue::Value(value) = &self.content { Some(value) } else { None }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::RequestRouter;
 use super::forward::{self, request_tag};
-use super::request::{AttemptResult, ResolvedShardAndLocalReplica, ShardCall, ShardDestination, ShardRequest};
+use super::request::{AttemptResult, RequestRoute, ShardCall, ShardDestination, ShardRequest};
 use crate::replica::Shard;
 use crate::transport::frame::PeerRequestKind;
 
@@ -59,7 +59,7 @@ impl RequestRouter {
     /// Returns the [`Shard::leader_position`] of a shard. Another node's answer is reused for `age_max`.
     pub(super) async fn find_leader(
         &self,
-        target: &ResolvedShardAndLocalReplica,
+        target: &RequestRoute,
         age_max: Duration,
         deadline: Instant,
     ) -> Option<LogPosition> {

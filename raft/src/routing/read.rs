@@ -14,8 +14,8 @@ use super::forward::{request_tag, response_tag};
 use super::request::{AttemptResult, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest, expect_tag};
 use crate::mutant::Mutant;
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyScanRangeAndLimits, ReadConsistency, RequestRefusal,
-    ResponseHeader, ShardResponse, ShardScanPage,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, ReadConsistency, RequestRefusal, ResponseHeader, ScanRequest,
+    ShardResponse, ShardScanPage,
 };
 use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
@@ -31,7 +31,7 @@ pub(crate) struct ReadRequest<Q> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardKeyScanRequest {
     pub(crate) shard: ShardId,
-    pub(crate) scan: KeyScanRangeAndLimits,
+    pub(crate) scan: ScanRequest,
     pub(crate) consistency: ReadConsistency,
 }
 
@@ -292,7 +292,7 @@ pub(crate) async fn read_shard<Q: ReadQuery>(
 
 async fn scan_shard(
     shard: &Shard,
-    scan: &KeyScanRangeAndLimits,
+    scan: &ScanRequest,
     consistency: ReadConsistency,
     deadline: Instant,
 ) -> Result<(ShardScanPage, FreshnessGuarantee), ShardReadError> {

@@ -120,14 +120,14 @@ pub(crate) enum ShardDestination {
 }
 
 /// Where a request goes, as of one attempt.
-pub(crate) struct ResolvedShardAndLocalReplica {
+pub(crate) struct RequestRoute {
     pub(super) table: Arc<RoutingTable>,
     /// The shard; `None` while the map is not known.
     pub(crate) shard: Option<ShardId>,
     pub(crate) local_replica: Option<Shard>,
 }
 
-impl ResolvedShardAndLocalReplica {
+impl RequestRoute {
     pub(super) fn group(&self) -> Option<GroupId> {
         Some(self.table.shard_record(self.shard?)?.group)
     }
@@ -135,7 +135,7 @@ impl ResolvedShardAndLocalReplica {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt<'a> {
-    pub(super) target: &'a ResolvedShardAndLocalReplica,
+    pub(super) target: &'a RequestRoute,
     pub(super) route: ForwardingMode,
     /// Who is said to lead. Only a node without a replica needs that.
     pub(super) leader_hint: Option<NodeId>,

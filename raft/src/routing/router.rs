@@ -26,9 +26,7 @@ use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::forward;
-use super::request::{
-    Attempt, AttemptResult, ResolvedShardAndLocalReplica, ServeAttemptError, ShardDestination, ShardRequest,
-};
+use super::request::{Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -108,7 +106,7 @@ impl RequestRouter {
     /// Records that the disk of `leader` is full. Returns whether another node may soon take the write.
     fn should_await_disk_full_handoff(
         &self,
-        target: &ResolvedShardAndLocalReplica,
+        target: &RequestRoute,
         leader: NodeId,
         full: &mut DiskFullLeaders,
     ) -> bool {
@@ -138,18 +136,18 @@ impl RequestRouter {
         error
     }
 
-    pub(crate) fn resolve_target(&self, destination: ShardDestination) -> ResolvedShardAndLocalReplica {
+    pub(crate) fn resolve_target(&self, destination: ShardDestination) -> RequestRoute {
         let table = self.ctx.routing_table();
         let shard = match destination {
             ShardDestination::OwnerOf(slot) => table.shard_for_slot(slot),
             ShardDestination::Shard(shard) => Some(shard),
         };
         let local_replica = shard.and_then(|shard| self.replicas.get(shard));
-        ResolvedShardAndLocalReplica { table, shard, local_replica }
+        RequestRoute { table, shard, local_replica }
     }
 
     /// Waits until a retry may take another route.
-    async fn wait_for_route_change(&self, target: &ResolvedShardAndLocalReplica) {
+    async fn wait_for_route_change(&self, target: &RequestRoute) {
         let mut tables = self.ctx.watch_routing_table();
         let led_anew = async {
             match &target.local_replica {
@@ -192,7 +190,7 @@ impl RequestRouter {
     /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
     async fn serve_without_forwarding<R: ShardRequest>(
         &self,
-        target: &ResolvedShardAndLocalReplica,
+        target: &RequestRoute,
         request: &R,
         route: ForwardingMode,
         deadline: Instant,
@@ -214,7 +212,7 @@ impl RequestRouter {
     }
 
     /// Returns where to redirect a request. An unreachable leader may be dead, so it is not named.
-    pub(crate) fn redirect_target(&self, target: &ResolvedShardAndLocalReplica) -> Option<Redirect> {
+    pub(crate) fn redirect_target(&self, target: &RequestRoute) -> Option<Redirect> {
         let shard = target.shard?;
         let (nodes, is_leader) = match &target.local_replica {
             Some(here) => (vec![here.leadership().leader?.node()], true),
@@ -296,10 +294,7 @@ impl RequestRouter {
     }
 
     /// Refuses a request that no retry can help: the node is stopping, or has no map.
-    pub(crate) fn check_has_map_and_not_stopping(
-        &self,
-        target: &ResolvedShardAndLocalReplica,
-    ) -> Result<(), RequestRefusal> {
+    pub(crate) fn check_has_map_and_not_stopping(&self, target: &RequestRoute) -> Result<(), RequestRefusal> {
         match target.shard {
             Some(_) if !self.ctx.tasks.is_stopping() => Ok(()),
             None if self.replicas.get(ShardId::META).is_some() => Ok(()),
@@ -312,7 +307,7 @@ impl RequestRouter {
         RequestRefusal::Halted { shard: shard.group().shard, node: self.ctx.node_id(), why }
     }
 
-    fn deadline_refusal(&self, target: &ResolvedShardAndLocalReplica, started: Instant) -> RequestRefusal {
+    fn deadline_refusal(&self, target: &RequestRoute, started: Instant) -> RequestRefusal {
         if self.ctx.tasks.is_stopping() {
             return RequestRefusal::Stopping { node: self.ctx.node_id() };
         }

@@ -30,8 +30,8 @@ use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
 use super::resend::OutcomeQuery;
 use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency,
-    RequestRefusal, ResponseHeader, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueOrType, ValueType,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, ListedKey, ReadConsistency, ReportedValue,
+    RequestRefusal, ResponseHeader, ScanRequest, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueType,
 };
 use crate::replica::outcomes::WriteOutcome;
 use crate::replica::workspaces::HoldGrant;
@@ -53,7 +53,7 @@ fn read_request<Q>(query: Q) -> ReadRequest<Q> {
 
 fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ShardKeyScanRequest {
     let (from, prefix) = (Bytes::from_static(b"a"), Bytes::new());
-    let scan = KeyScanRangeAndLimits { db: Database::ZERO, from, prefix, keys_max, bytes_max: 5, with_values: true };
+    let scan = ScanRequest { db: Database::ZERO, from, prefix, keys_max, bytes_max: 5, with_values: true };
     ShardKeyScanRequest { shard: ShardId(3), scan, consistency }
 }
 
@@ -136,7 +136,7 @@ fn forwarded_response_encoding_is_stable() {
     let header = "00000001 00000002 01 0000000000000002 0000000000000005 0000000200000001
                   0000000000000009 00000000000003e8 0000000000000001";
     let hex = |text: &str| text.replace('H', header).split_whitespace().collect::<String>();
-    let found = FoundKey { content: ValueOrType::Value(sample_value()), revision: Revision(3), expires_in: None };
+    let found = FoundKey { content: ReportedValue::Value(sample_value()), revision: Revision(3), expires_in: None };
     assert_eq!(
         check_response_round_trip(&read_request(sample_key()), &ok_response(FreshnessGuarantee::Lease, Some(found))),
         hex("01 01 H 01 01 00000001 76 0000000000000003 00")
@@ -214,7 +214,8 @@ fn forwarded_response_of_the_wrong_kind_is_refused() {
 fn read_results_round_trip() {
     let found = |content| Some(FoundKey { content, revision: Revision(3), expires_in: Some(TtlMs(1)) });
     for guarantee in [FreshnessGuarantee::Linearizable, FreshnessGuarantee::Lease, STALE] {
-        for found in [None, found(ValueOrType::Value(sample_value())), found(ValueOrType::Collection(ValueType::List))]
+        for found in
+            [None, found(ReportedValue::Value(sample_value())), found(ReportedValue::Collection(ValueType::List))]
         {
             check_response_round_trip(&read_request(sample_key()), &ok_response(guarantee, found));
         }

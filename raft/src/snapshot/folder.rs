@@ -30,11 +30,11 @@ impl SnapshotDirectory {
         if let Some(parent) = root.parent() {
             disk.sync_dir(parent)?;
         }
-        let shelf = Self { disk, root: root.to_owned() };
-        for group in shelf.group_dirs()? {
-            shelf.disk.sync_dir(&group)?;
+        let directory = Self { disk, root: root.to_owned() };
+        for group in directory.group_dirs()? {
+            directory.disk.sync_dir(&group)?;
         }
-        Ok(shelf)
+        Ok(directory)
     }
 
     /// Returns the folder at `root` as it is, without creating or syncing anything.
@@ -48,9 +48,9 @@ impl SnapshotDirectory {
 
     pub(super) fn remove_unpublished(&self) -> io::Result<()> {
         for group in self.group_dirs()? {
-            for place in self.disk.list(&group)? {
-                if is_unpublished_leftover(&place) {
-                    self.disk.remove_dir_all(&place)?;
+            for path in self.disk.list(&group)? {
+                if is_unpublished_leftover(&path) {
+                    self.disk.remove_dir_all(&path)?;
                 }
             }
         }
@@ -59,24 +59,24 @@ impl SnapshotDirectory {
 
     /// Returns the positions of the published snapshots of `group`, newest first.
     pub(super) fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>> {
-        let places = none_if_not_found(self.disk.list(&self.group_dir(group)))?.unwrap_or_default();
-        let mut positions: Vec<_> = places.iter().filter_map(|place| position_from_path(place)).collect();
+        let paths = none_if_not_found(self.disk.list(&self.group_dir(group)))?.unwrap_or_default();
+        let mut positions: Vec<_> = paths.iter().filter_map(|path| position_from_path(path)).collect();
         positions.sort_unstable_by(|a, b| b.cmp(a));
         Ok(positions)
     }
 
     pub(super) fn groups(&self) -> io::Result<Vec<GroupId>> {
-        let names = self.group_dirs()?.into_iter().filter_map(|place| parse_dir_name(&place));
+        let names = self.group_dirs()?.into_iter().filter_map(|path| parse_dir_name(&path));
         Ok(names.map(|[bits]| GroupId::from_bits(bits)).collect())
     }
 
     pub(super) fn published_paths(&self) -> io::Result<Vec<PathBuf>> {
-        let mut places = Vec::new();
+        let mut paths = Vec::new();
         for group in self.group_dirs()? {
-            places.extend(self.disk.list(&group)?);
+            paths.extend(self.disk.list(&group)?);
         }
-        places.retain(|place| position_from_path(place).is_some());
-        Ok(places)
+        paths.retain(|path| position_from_path(path).is_some());
+        Ok(paths)
     }
 
     pub(super) fn snapshot_path(&self, group: GroupId, position: LogPosition) -> PathBuf {
@@ -107,28 +107,28 @@ impl SnapshotDirectory {
 
     /// Publishes what was begun. Its files and their directories are durable already.
     pub(super) fn publish(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
-        let place = self.snapshot_path(group, position);
-        self.disk.rename(&with_extension(&place, "tmp"), &place)?;
+        let path = self.snapshot_path(group, position);
+        self.disk.rename(&with_extension(&path, "tmp"), &path)?;
         self.disk.sync_dir(&self.group_dir(group))
     }
 
     /// Removes a snapshot, begun or published.
     pub(super) fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
-        let place = self.snapshot_path(group, position);
-        let gone = with_extension(&place, "gone");
-        none_if_not_found(self.disk.remove_dir_all(&gone))?;
+        let path = self.snapshot_path(group, position);
+        let removed = with_extension(&path, "gone");
+        none_if_not_found(self.disk.remove_dir_all(&removed))?;
         // Rename first: a partly deleted snapshot must never have its published name, not even after a power cut.
-        if none_if_not_found(self.disk.rename(&place, &gone))?.is_some() {
+        if none_if_not_found(self.disk.rename(&path, &removed))?.is_some() {
             self.disk.sync_dir(&self.group_dir(group))?;
-            self.disk.remove_dir_all(&gone)?;
+            self.disk.remove_dir_all(&removed)?;
         }
-        none_if_not_found(self.disk.remove_dir_all(&with_extension(&place, "tmp")))?;
+        none_if_not_found(self.disk.remove_dir_all(&with_extension(&path, "tmp")))?;
         Ok(())
     }
 
     fn group_dirs(&self) -> io::Result<Vec<PathBuf>> {
         let mut groups = self.disk.list(&self.root)?;
-        groups.retain(|place| parse_dir_name::<1>(place).is_some());
+        groups.retain(|path| parse_dir_name::<1>(path).is_some());
         Ok(groups)
     }
 
@@ -162,17 +162,17 @@ fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Returns the unpublished name that belongs to `place`.
-pub(super) fn with_extension(place: &Path, suffix: &str) -> PathBuf {
-    place.with_extension(suffix)
+/// Returns the unpublished name that belongs to `path`.
+pub(super) fn with_extension(path: &Path, suffix: &str) -> PathBuf {
+    path.with_extension(suffix)
 }
 
-fn is_unpublished_leftover(place: &Path) -> bool {
-    place.extension().is_some() && position_from_path(&place.with_extension("")).is_some()
+fn is_unpublished_leftover(path: &Path) -> bool {
+    path.extension().is_some() && position_from_path(&path.with_extension("")).is_some()
 }
 
-fn position_from_path(place: &Path) -> Option<LogPosition> {
-    let [number, leader, index] = parse_dir_name(place)?;
+fn position_from_path(path: &Path) -> Option<LogPosition> {
+    let [number, leader, index] = parse_dir_name(path)?;
     Some(LogPosition { term: LeaderTerm { number, leader: ReplicaId(leader) }, index })
 }
 
@@ -187,8 +187,8 @@ fn format_dir_name<const N: usize>(numbers: [u64; N]) -> String {
 }
 
 /// Reads what [`format_dir_name`] returned, and nothing else.
-fn parse_dir_name<const N: usize>(place: &Path) -> Option<[u64; N]> {
-    let text = place.file_name()?.to_str()?;
+fn parse_dir_name<const N: usize>(path: &Path) -> Option<[u64; N]> {
+    let text = path.file_name()?.to_str()?;
     let numbers: Result<Vec<_>, _> = text.split('-').map(|part| u64::from_str_radix(part, 16)).collect();
     let numbers: [u64; N] = numbers.ok()?.try_into().ok()?;
     (format_dir_name(numbers) == text).then_some(numbers)

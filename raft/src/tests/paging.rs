@@ -9,7 +9,7 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::FailureKind;
 
 use super::*;
-use crate::node::api::KeyScanRangeAndLimits;
+use crate::node::api::ScanRequest;
 use crate::service::keys::cursors::ScanCursorError;
 use crate::service::keys::views::{CollectionView, ViewError};
 
@@ -161,14 +161,7 @@ fn listing_fills_its_page_from_a_single_shard() {
         let mut from = Bytes::new();
         for expected in Vec::from_iter(all).chunks(100) {
             let (prefix, bytes_max) = (Bytes::new(), 1 << 20);
-            let scan = KeyScanRangeAndLimits {
-                db: Database::ZERO,
-                from,
-                prefix,
-                keys_max: 100,
-                bytes_max,
-                with_values: false,
-            };
+            let scan = ScanRequest { db: Database::ZERO, from, prefix, keys_max: 100, bytes_max, with_values: false };
             let page = hosts[0].node.keys().list_keys(scan, ReadConsistency::Linearizable, &[], test_deadline()).await;
             let keys: Vec<_> = page.unwrap().keys.into_iter().map(|listed| listed.key).collect();
             assert_eq!(keys, expected);

@@ -5,7 +5,7 @@ use steadfast_codec::types::{Database, Revision};
 
 use super::reads::{LEASE, cut_both_ways, test_key, with_lease_cluster};
 use super::*;
-use crate::node::api::{FreshnessGuarantee, KeyScanRangeAndLimits, ReadConsistency};
+use crate::node::api::{FreshnessGuarantee, ReadConsistency, ScanRequest};
 
 pub(super) fn stale_consistency(max_ms: Option<u64>) -> ReadConsistency {
     ReadConsistency::Stale { max_staleness: max_ms.map(Duration::from_millis), min_applied: None }
@@ -136,7 +136,7 @@ fn partitioned_replica_knows_its_staleness_without_earlier_stale_reads() {
             assert!((cut_off..cut_off + Duration::from_secs(2)).contains(&reported_staleness(&read.1)), "{read:?}");
             machine.read(stale_consistency(Some(20_000)), PATIENCE).await.expect_err("it is older than that");
             let list = async |consistency| {
-                let scan = KeyScanRangeAndLimits {
+                let scan = ScanRequest {
                     db: Database::ZERO,
                     from: Bytes::new(),
                     prefix: Bytes::new(),

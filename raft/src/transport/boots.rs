@@ -15,8 +15,9 @@ use steadfast_codec::types::{BootNumber, DirectoryId};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 use xxhash_rust::xxh3::xxh3_128;
 
+/// One start of a node. The nonce tells apart the starts of copies of one directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BootNumberAndNonce {
+pub struct BootId {
     pub boot: BootNumber,
     /// Drawn at random for it.
     pub nonce: u64,
@@ -28,7 +29,7 @@ pub(crate) struct BootChain {
     /// The chain's hash before the first pair kept.
     base: u128,
     /// Ascending by one, never empty.
-    kept: VecDeque<BootNumberAndNonce>,
+    kept: VecDeque<BootId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,19 +46,19 @@ pub enum BootChainLookupResult {
 
 impl BootChain {
     pub(crate) fn with_first_boot(directory: DirectoryId, nonce: u64) -> Self {
-        Self { base: directory.0, kept: VecDeque::from([BootNumberAndNonce { boot: BootNumber(1), nonce }]) }
+        Self { base: directory.0, kept: VecDeque::from([BootId { boot: BootNumber(1), nonce }]) }
     }
 
     pub(crate) fn add_boot(&mut self, nonce: u64) {
         let boot = BootNumber(self.last_boot().boot.0 + 1);
-        self.kept.push_back(BootNumberAndNonce { boot, nonce });
+        self.kept.push_back(BootId { boot, nonce });
         while BOOTS_KEPT_MAX < self.kept.len() {
             let oldest = self.kept.pop_front().expect("the list is not empty");
             self.base = extend_chain_hash(self.base, oldest);
         }
     }
 
-    pub(crate) fn last_boot(&self) -> BootNumberAndNonce {
+    pub(crate) fn last_boot(&self) -> BootId {
         *self.kept.back().expect("a list of starts has at least one")
     }
 
@@ -65,7 +66,7 @@ impl BootChain {
         self.kept.iter().fold(self.base, |hash, start| extend_chain_hash(hash, *start))
     }
 
-    pub(crate) fn find_boot(&self, start: BootNumberAndNonce) -> BootChainLookupResult {
+    pub(crate) fn find_boot(&self, start: BootId) -> BootChainLookupResult {
         if self.last_boot().boot < start.boot {
             return BootChainLookupResult::Later;
         }
@@ -92,14 +93,14 @@ impl Decode for BootChain {
             return Err(DecodeError::invalid(format!("a list of {count} starts from {first}")));
         }
         let end = first.checked_add(count).ok_or(DecodeError::OutOfBounds { what: "boot number" })?;
-        let kept = (first..end).map(|boot| Ok(BootNumberAndNonce { boot: BootNumber(boot), nonce: input.read()? }));
+        let kept = (first..end).map(|boot| Ok(BootId { boot: BootNumber(boot), nonce: input.read()? }));
         Ok(Self { base, kept: kept.collect::<Result<_, _>>()? })
     }
 }
 
-layout!(struct BootNumberAndNonce { boot, nonce });
+layout!(struct BootId { boot, nonce });
 
-fn extend_chain_hash(hash: u128, start: BootNumberAndNonce) -> u128 {
+fn extend_chain_hash(hash: u128, start: BootId) -> u128 {
     let mut bytes = [0; 32];
     bytes[..16].copy_from_slice(&hash.to_be_bytes());
     bytes[16..24].copy_from_slice(&start.boot.0.to_be_bytes());

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::frame::{FrameWriteBuffer, GOODBYE, PeerFrame, PeerFrameReader};
-use super::hello::{ClusterAndNodeId, HandshakeReadError};
+use super::hello::{HandshakeReadError, MemberId};
 use super::refusal::ConnectionRefusal;
 
 /// Timeout for sending the reason when closing a connection.
@@ -20,7 +20,7 @@ pub(super) enum DisconnectReason {
     /// The stream broke, or was never established.
     Lost(io::Error),
     /// The peer sent its reason for closing. `Some`: it is an authenticated member.
-    ClosedByPeer(ConnectionRefusal, Option<ClusterAndNodeId>),
+    ClosedByPeer(ConnectionRefusal, Option<MemberId>),
     ClosedLocally(ConnectionRefusal),
     /// The acceptor is about to stop, and has answered all requests.
     Drained,

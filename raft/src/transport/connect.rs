@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::closing::{DisconnectReason, send_goodbye};
 use super::frame::{FrameWriteBuffer, PeerFrameReader};
-use super::hello::{ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeInfo};
+use super::hello::{ConnectionPurpose, HandshakeHello, HandshakeInfo, MemberId};
 use super::peer_state::PeerState;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::{PeerTransportInner, handshake};
@@ -30,7 +30,7 @@ use crate::sys::net::{PeerAddress, PeerStream};
 pub(super) struct AuthenticatedStream {
     pub(super) stream: PeerStream,
     pub(super) purpose: ConnectionPurpose,
-    pub(super) member: Option<ClusterAndNodeId>,
+    pub(super) member: Option<MemberId>,
     /// The boot of the peer's process.
     pub(super) boot: BootNumber,
     pub(super) address: PeerAddress,

@@ -27,7 +27,7 @@ use steadfast_codec::{
     OptionalValueCodec, TruncatingTextCodec, layout, limits,
 };
 
-use super::boots::BootNumberAndNonce;
+use super::boots::BootId;
 use crate::sys::net::PeerAddress;
 
 const VERSION: u8 = 5;
@@ -44,7 +44,7 @@ pub struct PeerStatusMessage {
     /// The hash over all boots of the sender's directory.
     pub hash: u128,
     /// The last of them: the sender's process.
-    pub boot: BootNumberAndNonce,
+    pub boot: BootId,
     /// The last durable sequence of its log.
     pub synced: WalSequence,
     /// Its wall clock, in Unix milliseconds.

@@ -27,7 +27,7 @@ use steadfast_codec::types::NodeId;
 
 use super::closing::DisconnectReason;
 use super::hello::{
-    ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeInfo, HandshakeMessage, receive_message, send_message,
+    ConnectionPurpose, HandshakeHello, HandshakeInfo, HandshakeMessage, MemberId, receive_message, send_message,
 };
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::token::{self, ClusterToken, HandshakeTranscript};
@@ -41,7 +41,7 @@ pub(super) async fn handshake_as_dialler(
     stream: &mut PeerStream,
     hello: HandshakeHello,
 ) -> Result<HandshakeHello, DisconnectReason> {
-    let meant = hello.info.member.zip(hello.to).map(|(own, node)| ClusterAndNodeId { node, ..own });
+    let meant = hello.info.member.zip(hello.to).map(|(own, node)| MemberId { node, ..own });
     let mut talk = TranscriptStream { transcript: HandshakeTranscript::new(token), stream };
     talk.send(&HandshakeMessage::Hello(hello)).await?;
     match talk.receive().await? {
@@ -68,9 +68,8 @@ pub(super) async fn handshake_as_dialler(
         HandshakeMessage::Refusal(refusing) => {
             // Ids are never reused, so any member can tell of a removal: it may have replaced the intended one.
             let is_removal = refusing.refusal.code == ConnectionRefusalCode::Left;
-            let counts = |member: &ClusterAndNodeId| {
-                meant.is_some_and(|it| it == *member || is_removal && it.cluster == member.cluster)
-            };
+            let counts =
+                |member: &MemberId| meant.is_some_and(|it| it == *member || is_removal && it.cluster == member.cluster);
             let member = refusing.member.filter(|member| sealed && counts(member));
             Err(DisconnectReason::ClosedByPeer(refusing.refusal, member))
         }
@@ -207,7 +206,7 @@ pub(super) fn check_distinct_address(
 
 /// Checks the acceptor's description of itself.
 pub(super) fn validate_acceptor_identity(
-    own: ClusterAndNodeId,
+    own: MemberId,
     to: NodeId,
     hello: &HandshakeHello,
 ) -> Result<(), ConnectionRefusal> {
@@ -227,7 +226,7 @@ pub(super) fn validate_acceptor_identity(
     Ok(())
 }
 
-fn check_same_cluster(own: ClusterAndNodeId, other: &HandshakeInfo) -> Result<ClusterAndNodeId, ConnectionRefusal> {
+fn check_same_cluster(own: MemberId, other: &HandshakeInfo) -> Result<MemberId, ConnectionRefusal> {
     match other.member {
         Some(member) if member.cluster == own.cluster => Ok(member),
         Some(member) => {

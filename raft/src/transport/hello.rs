@@ -10,7 +10,7 @@ use steadfast_codec::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::boots::{BootChain, BootNumberAndNonce};
+use super::boots::{BootChain, BootId};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use crate::sys::net::{Nonce, PeerAddress};
 
@@ -55,8 +55,9 @@ impl ConnectionPurpose {
     }
 }
 
+/// Which node of which cluster a peer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClusterAndNodeId {
+pub struct MemberId {
     pub cluster: ClusterId,
     pub node: NodeId,
 }
@@ -64,7 +65,7 @@ pub struct ClusterAndNodeId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HandshakeInfo {
     /// Its cluster and node id, if it has them.
-    pub member: Option<ClusterAndNodeId>,
+    pub member: Option<MemberId>,
     /// Its data directory: its incarnation.
     pub directory: DirectoryId,
     /// The boots of that directory; the last is this process.
@@ -87,7 +88,7 @@ pub(crate) struct HandshakeInfo {
 }
 
 impl HandshakeInfo {
-    pub(crate) fn current_boot(&self) -> BootNumberAndNonce {
+    pub(crate) fn current_boot(&self) -> BootId {
         self.boots.last_boot()
     }
 }
@@ -104,7 +105,7 @@ pub(super) struct HandshakeHello {
 /// A refusal in place of a hello, and who sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HandshakeRefusalMessage {
-    pub(super) member: Option<ClusterAndNodeId>,
+    pub(super) member: Option<MemberId>,
     pub(super) refusal: ConnectionRefusal,
 }
 
@@ -194,7 +195,7 @@ impl HandshakeInfo {
         }
     }
 
-    fn decode_with_member(member: Option<ClusterAndNodeId>, rest: &mut Bytes) -> Result<Self, DecodeError> {
+    fn decode_with_member(member: Option<MemberId>, rest: &mut Bytes) -> Result<Self, DecodeError> {
         let (directory, boots, recovered, synced) = rest.read()?;
         let lease = MILLIS32.get(rest)?;
         let (peer, http, zone, build) = rest.read()?;
@@ -207,7 +208,7 @@ struct HandshakeHeader {
     version: u16,
     message_kind: u8,
     purpose: u8,
-    member: Option<ClusterAndNodeId>,
+    member: Option<MemberId>,
     to: Option<NodeId>,
     rest_bytes: usize,
 }
@@ -234,7 +235,7 @@ impl HandshakeHeader {
         }
         let (cluster, node, to, rest_bytes): (u128, u32, u32, u32) = Decode::get(&mut head)?;
         let known = cluster != 0 && node != 0;
-        let member = ClusterAndNodeId { cluster: ClusterId(cluster), node: NodeId(node) };
+        let member = MemberId { cluster: ClusterId(cluster), node: NodeId(node) };
         let rest_bytes = rest_bytes as usize;
         if limits::HANDSHAKE_BYTES_MAX < rest_bytes {
             let text = format!("a handshake of {rest_bytes} bytes");

@@ -22,13 +22,11 @@ use super::frame::{
     PeerRequestRefusal, REFUSED, RESPONSE,
 };
 use super::handshake::{self, HandshakeAcceptor};
-use super::hello::{
-    self, ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage,
-};
+use super::hello::{self, ConnectionPurpose, HandshakeHello, HandshakeMessage, HandshakeRefusalMessage, MemberId};
 use super::offload::RequestOffloader;
 use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_disconnect_maybe_stop_node};
 use super::parts::ResponseSplitter;
-use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
+use super::peer_state::{PeerState, SeenBoot};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use super::{IncomingPeerRequest, PeerTransportInner};
 use crate::sys::net::{PeerAddress, PeerListener, PeerStream};
@@ -199,7 +197,7 @@ fn validate_caller(
 
 struct InboundPeerInfo {
     node: NodeId,
-    member: Option<ClusterAndNodeId>,
+    member: Option<MemberId>,
     purpose: ConnectionPurpose,
     number: u64,
     boot: BootNumber,
@@ -254,7 +252,7 @@ struct InboundPeerConnection<'a> {
     inner: &'a Arc<PeerTransportInner>,
     peer: Option<&'a PeerState>,
     remote: InboundPeerInfo,
-    newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
+    newest: watch::LatestValueReceiver<SeenBoot>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
     large: ResponseSplitter,

@@ -153,7 +153,7 @@ struct PeerTransportInner {
     threads: RuntimeHandlePool,
     token: ClusterToken,
     callbacks: TransportCallbacks,
-    peers: Mutex<BTreeMap<NodeId, PeerStateAndDialTask>>,
+    peers: Mutex<BTreeMap<NodeId, DialledPeer>>,
     /// A copy of `peers` that every forwarded request reads, so without a lock.
     peer_states: ArcSwap<BTreeMap<NodeId, Arc<PeerState>>>,
     accepted_read_connections: AtomicUsize,
@@ -169,7 +169,7 @@ struct PeerTransportInner {
 }
 
 /// A peer and the task that keeps a connection to it.
-struct PeerStateAndDialTask {
+struct DialledPeer {
     state: Arc<PeerState>,
     task: Task<()>,
     _read_tasks: Vec<AbortOnDrop<()>>,
@@ -181,7 +181,7 @@ impl PeerTransportInner {
     }
 
     /// Must follow each change of the peers, under their lock.
-    fn publish_peers(&self, peers: &BTreeMap<NodeId, PeerStateAndDialTask>) {
+    fn publish_peers(&self, peers: &BTreeMap<NodeId, DialledPeer>) {
         let states = peers.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.state)));
         self.peer_states.store(Arc::new(states.collect()));
     }
@@ -219,10 +219,10 @@ impl PeerTransportInner {
         }
     }
 
-    fn spawn_dialler(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> PeerStateAndDialTask {
+    fn spawn_dialler(self: &Arc<Self>, node: NodeId, address: &PeerAddress) -> DialledPeer {
         let state = Arc::new(PeerState::new(node, address.clone(), self.threads.count()));
         let keeping = outbound::maintain_connection(Arc::clone(self), Arc::clone(&state));
-        PeerStateAndDialTask { _read_tasks: reads::spawn_diallers(self, &state), state, task: runtime::spawn(keeping) }
+        DialledPeer { _read_tasks: reads::spawn_diallers(self, &state), state, task: runtime::spawn(keeping) }
     }
 
     fn take_inbound_tasks(&self) -> Vec<Task<()>> {
@@ -338,10 +338,8 @@ impl PeerTransport {
     /// Returns all other nodes of the cluster, by id.
     pub(crate) fn peers(&self) -> Vec<PeerHandle> {
         let peers = self.inner.peers.lock();
-        let of = |dialled: &PeerStateAndDialTask| PeerHandle {
-            state: Arc::clone(&dialled.state),
-            inner: Arc::clone(&self.inner),
-        };
+        let of =
+            |dialled: &DialledPeer| PeerHandle { state: Arc::clone(&dialled.state), inner: Arc::clone(&self.inner) };
         peers.values().map(of).collect()
     }
 
@@ -368,7 +366,7 @@ impl PeerTransport {
     /// connection affects nothing else.
     pub(crate) fn dead_background_task_error(&self) -> Option<String> {
         // The task of a peer goes on for as long as the peer is listed.
-        let lost = |dialled: &PeerStateAndDialTask| {
+        let lost = |dialled: &DialledPeer| {
             let node = dialled.state.node;
             dialled.task.is_finished().then(|| format!("the task that connects to {node} has exited"))
         };

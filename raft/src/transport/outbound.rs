@@ -17,10 +17,10 @@ use super::exchange::{self, GossipedAddress, PeerStatusMessage};
 use super::frame::{
     FrameWriteBuffer, GO_AWAY, GOODBYE, LARGE_RESPONSE, PeerFrameReader, PeerRequestKind, RESPONSE_PART,
 };
-use super::hello::{ClusterAndNodeId, ConnectionPurpose};
+use super::hello::{ConnectionPurpose, MemberId};
 use super::link::{PeerLink, PendingPeerResponse};
 use super::parts::ResponseJoiner;
-use super::peer_state::{PeerLatestBootAndConnectionId, PeerState};
+use super::peer_state::{PeerState, SeenBoot};
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime::{self, watch};
@@ -138,9 +138,9 @@ struct OutboundPeerConnection<'a> {
     peer: &'a PeerState,
     link: &'a PeerLink,
     exchanges_status: bool,
-    member: Option<ClusterAndNodeId>,
+    member: Option<MemberId>,
     boot: BootNumber,
-    newest: watch::LatestValueReceiver<PeerLatestBootAndConnectionId>,
+    newest: watch::LatestValueReceiver<SeenBoot>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
     large: ResponseJoiner,
@@ -285,10 +285,7 @@ async fn await_exchange_response(exchange: &mut Option<PendingPeerResponse>) -> 
 }
 
 /// Rejects a process that a newer boot has superseded, and a node that has left.
-pub(super) fn check_boot_is_current(
-    boot: BootNumber,
-    newest: PeerLatestBootAndConnectionId,
-) -> Result<(), DisconnectReason> {
+pub(super) fn check_boot_is_current(boot: BootNumber, newest: SeenBoot) -> Result<(), DisconnectReason> {
     if newest.has_left {
         let text = "this node is no longer in the cluster's list";
         return Err(DisconnectReason::ClosedLocally(ConnectionRefusal::new(ConnectionRefusalCode::Stranger, text)));

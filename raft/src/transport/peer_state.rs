@@ -25,7 +25,7 @@ pub(super) struct PeerState {
     /// For threads 1, 2 and so on.
     pub(super) read_links: Box<[ReadLink]>,
     /// Which process and connection of the peer is the newest. Older ones close.
-    pub(super) newest: watch::LatestValueSender<PeerLatestBootAndConnectionId>,
+    pub(super) newest: watch::LatestValueSender<SeenBoot>,
     /// Notified when the peer has just connected to us, so that we dial back at once.
     pub(super) redial: Notify,
     /// Notified when its address changes: attempts at the old addresses may hang.
@@ -61,8 +61,9 @@ pub(crate) struct PeerCounters {
     pub(crate) sent_snapshots: Counter,
 }
 
+/// The latest start of a peer that this node has seen, and its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct PeerLatestBootAndConnectionId {
+pub(super) struct SeenBoot {
     /// Its highest boot that was accepted.
     pub(super) boot: BootNumber,
     /// The newest connection that we accepted from it for requests.

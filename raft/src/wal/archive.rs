@@ -28,23 +28,23 @@ use steadfast_codec::types::WalSequence;
 use super::LogEntry;
 use super::batch::{HEADER_BYTES, SegmentId, WalBatchHeader};
 use super::group_cache::lock_or_panic;
-use super::index::{WalIndex, WalSegmentAndOffset};
+use super::index::{WalIndex, WalPosition};
 use super::record::collect_group_entries;
 use super::segment::LiveWalSegment;
 
 /// What the log holds, and the files that hold it.
 #[derive(Debug, Default)]
-pub(super) struct WalIndexAndSegments {
+pub(super) struct WalContents {
     pub(super) index: WalIndex,
     /// The segments in use, oldest first.
     pub(super) live: BTreeMap<SegmentId, Arc<LiveWalSegment>>,
     /// A batch of relocated entries, until it is written.
-    pub(super) relocating: Option<(WalSegmentAndOffset, Bytes)>,
+    pub(super) relocating: Option<(WalPosition, Bytes)>,
 }
 
 #[derive(Debug)]
 pub(super) struct WalReadLocation {
-    at: WalSegmentAndOffset,
+    at: WalPosition,
     live: Arc<LiveWalSegment>,
     /// The batch there, if it is not in the file yet.
     relocating: Option<Bytes>,
@@ -52,7 +52,7 @@ pub(super) struct WalReadLocation {
     end: u64,
 }
 
-impl WalIndexAndSegments {
+impl WalContents {
     /// Returns where to read for an entry, if it is there.
     pub(super) fn locate(&self, group: GroupId, index: u64) -> Option<WalReadLocation> {
         let (at, end) = self.index.groups.get(&group)?.locate(index)?;
@@ -75,7 +75,7 @@ impl WalIndexAndSegments {
 /// Reads at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes. None: the first
 /// is not, or no longer, in the log.
 pub(super) fn read_entries(
-    archive: &Mutex<WalIndexAndSegments>,
+    archive: &Mutex<WalContents>,
     group: GroupId,
     range: Range<u64>,
     bytes_max: u64,
@@ -104,7 +104,7 @@ pub(super) fn read_entries(
 }
 
 /// Follows the chain of batches up to `synced`, as a start would.
-pub(super) fn verify_segments(archive: &Mutex<WalIndexAndSegments>, synced: WalSequence) -> io::Result<()> {
+pub(super) fn verify_segments(archive: &Mutex<WalContents>, synced: WalSequence) -> io::Result<()> {
     let segments = lock_or_panic(archive).live.clone();
     // The last batch that was read, and why no more follow it in its segment.
     let mut end: Option<(WalSequence, io::Error)> = None;
@@ -150,7 +150,7 @@ impl WalReadProgress {
 
 pub(super) struct SegmentBatchReader<'a> {
     live: &'a LiveWalSegment,
-    at: WalSegmentAndOffset,
+    at: WalPosition,
     /// What was read last, and from which offset on.
     window: Bytes,
     window_offset: u64,
@@ -163,7 +163,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     fn at_head(segment: SegmentId, live: &'a LiveWalSegment) -> Self {
-        Self { live, at: WalSegmentAndOffset { segment, offset: 0 }, window: Bytes::new(), window_offset: 0 }
+        Self { live, at: WalPosition { segment, offset: 0 }, window: Bytes::new(), window_offset: 0 }
     }
 
     pub(super) fn next_payload(&mut self) -> io::Result<Bytes> {
@@ -171,7 +171,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     fn next_batch(&mut self) -> io::Result<(WalSequence, Bytes)> {
-        let (secret, WalSegmentAndOffset { segment, offset }) = (self.live.secret, self.at);
+        let (secret, WalPosition { segment, offset }) = (self.live.secret, self.at);
         let head = self.read_bytes(HEADER_BYTES)?;
         let header = WalBatchHeader::parse_unverified(&head).filter(|header| {
             (header.segment, header.offset) == (segment, offset) && WalBatchHeader::has_valid_checksum(&head, secret)
@@ -197,7 +197,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     fn corruption_error(&self) -> io::Error {
-        let WalSegmentAndOffset { segment, offset } = self.at;
+        let WalPosition { segment, offset } = self.at;
         let path = self.live.file.path.display();
         let what = format!("segment {} in {path} is damaged at or before {offset}", segment.0);
         io::Error::new(io::ErrorKind::InvalidData, what)

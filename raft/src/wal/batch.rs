@@ -15,7 +15,7 @@
 //! length.
 
 use steadfast_codec::types::{BootNumber, DirectoryId, WalSequence};
-use steadfast_codec::{ByteSource, Encode, LittleEndianSinkOrSource, layout};
+use steadfast_codec::{ByteSource, Encode, LittleEndian, layout};
 
 use super::record::WalRecord;
 use super::secret::{ChecksumSeed, SECRET_BYTES};
@@ -73,15 +73,15 @@ impl WalBatchHeader {
 
     fn encode(&self, secret: ChecksumSeed) -> [u8; HEADER_BYTES] {
         let mut out = Vec::with_capacity(HEADER_BYTES);
-        (MAGIC, VERSION, self).put(&mut LittleEndianSinkOrSource(&mut out));
-        secret.crc(&out).put(&mut LittleEndianSinkOrSource(&mut out));
+        (MAGIC, VERSION, self).put(&mut LittleEndian(&mut out));
+        secret.crc(&out).put(&mut LittleEndian(&mut out));
         out.try_into().expect("the fields add up to the header")
     }
 
     /// Reads the header that begins `bytes`, whose checksum is not yet verified. `None` if these
     /// bytes are no header of this version.
     pub(super) fn parse_unverified(bytes: &[u8]) -> Option<Self> {
-        let mut input = LittleEndianSinkOrSource(bytes.get(..HEADER_BYTES)?);
+        let mut input = LittleEndian(bytes.get(..HEADER_BYTES)?);
         if input.read() != Ok((MAGIC, VERSION)) {
             return None;
         }
@@ -121,7 +121,7 @@ impl WalBatchBuffer {
 
     pub(super) fn begin_segment_head(&mut self, secret: ChecksumSeed, segment_bytes: u64) {
         self.begin_batch();
-        (secret, segment_bytes).put(&mut LittleEndianSinkOrSource(&mut self.bytes));
+        (secret, segment_bytes).put(&mut LittleEndian(&mut self.bytes));
     }
 
     pub(super) fn push(&mut self, record: &WalRecord) {

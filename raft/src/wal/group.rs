@@ -10,7 +10,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, Vote, WalSequence};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::archive::{self, WalIndexAndSegments};
+use super::archive::{self, WalContents};
 use super::group_cache::{GroupLogCache, LogCacheLookup, LogCachesByGroup, lock_or_panic, split_by_bytes};
 use super::index::{SnapshotCoverage, index_after};
 use super::record::WalRecord;
@@ -48,7 +48,7 @@ pub(super) struct WalShared {
     pub(super) gauges: Arc<WalSharedCounters>,
     pub(super) pressure: watch::LatestValueReceiver<GroupsDueForSnapshot>,
     pub(super) append_bytes_max: usize,
-    pub(super) archive: Arc<Mutex<WalIndexAndSegments>>,
+    pub(super) archive: Arc<Mutex<WalContents>>,
     /// Where old entries are read, and the limit on concurrent reads.
     pub(super) thread: DiskIoThreadMode,
     pub(super) readers: Semaphore,

@@ -16,8 +16,9 @@ use super::{GroupLogStatus, LogEntry};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WalRecordMismatch;
 
+/// Where a record is in the log's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WalSegmentAndOffset {
+pub(super) struct WalPosition {
     pub(super) segment: SegmentId,
     /// The offset in it, in bytes.
     pub(super) offset: u64,
@@ -159,7 +160,7 @@ struct WalEntryRun {
     /// The index of the first.
     first: u64,
     /// The batch of the first. The others are in it or in later batches.
-    at: WalSegmentAndOffset,
+    at: WalPosition,
     /// How many bytes the group had appended before them.
     before_bytes: u64,
 }
@@ -191,7 +192,7 @@ pub(super) struct GroupLogIndex {
 }
 
 impl GroupLogIndex {
-    fn apply(&mut self, record: &WalRecord, at: WalSegmentAndOffset) -> Result<(), WalRecordMismatch> {
+    fn apply(&mut self, record: &WalRecord, at: WalPosition) -> Result<(), WalRecordMismatch> {
         let state = self.summary.state;
         self.summary.apply(record)?;
         match record {
@@ -224,7 +225,7 @@ impl GroupLogIndex {
         Ok(())
     }
 
-    fn push_entries(&mut self, entries: &[LogEntry], at: WalSegmentAndOffset) {
+    fn push_entries(&mut self, entries: &[LogEntry], at: WalPosition) {
         let goes_on = self.runs.back().is_some_and(|last| {
             last.at.segment == at.segment && at.offset < last.at.offset + limits::LOG_INDEX_SPAN_BYTES
         });
@@ -298,7 +299,7 @@ impl GroupLogIndex {
     }
 
     /// Returns where to start reading for entry `index`, and up to which index to continue from there.
-    pub(super) fn locate(&self, index: u64) -> Option<(WalSegmentAndOffset, u64)> {
+    pub(super) fn locate(&self, index: u64) -> Option<(WalPosition, u64)> {
         let GroupLogMetadata { start, next, .. } = self.summary.state;
         if !(start..next).contains(&index) {
             return None;
@@ -321,7 +322,7 @@ pub(super) struct WalIndex {
 
 impl WalIndex {
     /// Applies a record of the batch `at`.
-    pub(super) fn apply(&mut self, record: &WalRecord, at: WalSegmentAndOffset) -> Result<(), WalRecordMismatch> {
+    pub(super) fn apply(&mut self, record: &WalRecord, at: WalPosition) -> Result<(), WalRecordMismatch> {
         match record.group() {
             Some(group) => self.groups.entry(group).or_default().apply(record, at),
             None => Ok(()),

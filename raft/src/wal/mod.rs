@@ -146,7 +146,7 @@ pub type SyncCallback = Box<dyn FnOnce() + Send>;
 
 /// Where a log lives, and who opens it.
 #[derive(Clone, Debug)]
-pub(crate) struct WalDirectoryAndIdentity {
+pub(crate) struct WalHome {
     pub disk: Arc<dyn Disk>,
     /// The directory, which holds nothing but the log. The first start makes it.
     pub directory: PathBuf,

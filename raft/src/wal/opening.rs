@@ -7,7 +7,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::WalSequence;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::archive::WalIndexAndSegments;
+use super::archive::WalContents;
 use super::batch::{BLOCK_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_segment_checksum_seed};
 use super::group::{Wal, WalShared};
 use super::group_cache::{GroupLogCache, LogCachesByGroup, lock_or_panic};
@@ -17,7 +17,7 @@ use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_segment
 use super::space::{GroupsDueForSnapshot, WalSegmentCountLimits, WalSharedCounters};
 use super::tail::WalSegmentAppender;
 use super::writer::WalWriter;
-use super::{WalConfig, WalDirectoryAndIdentity, WalError, WalOpenMode};
+use super::{WalConfig, WalError, WalHome, WalOpenMode};
 use crate::sys::disk::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 
@@ -34,11 +34,7 @@ use crate::sys::runtime::watch;
 /// # Panics
 ///
 /// If `config` is out of its bounds.
-pub(crate) fn open_wal(
-    place: &WalDirectoryAndIdentity,
-    start: WalOpenMode,
-    config: WalConfig,
-) -> Result<(Wal, WalWriter), WalError> {
+pub(crate) fn open_wal(place: &WalHome, start: WalOpenMode, config: WalConfig) -> Result<(Wal, WalWriter), WalError> {
     assert!(config.segment_bytes.is_multiple_of(BLOCK_BYTES as u64), "segments are whole blocks");
     assert!(16 * BLOCK_BYTES as u64 <= config.segment_bytes, "a segment has sixteen blocks");
     assert!(2 <= config.segments_max, "the log has two segments");
@@ -85,11 +81,7 @@ fn create_wal_and_writer(
     (wal, writer)
 }
 
-fn create_empty(
-    place: &WalDirectoryAndIdentity,
-    config: WalConfig,
-    align: usize,
-) -> Result<WalSegmentAppender, WalError> {
+fn create_empty(place: &WalHome, config: WalConfig, align: usize) -> Result<WalSegmentAppender, WalError> {
     let directory = place.directory.clone();
     for path in place.disk.list(&directory).map_err(map_io_error("list", &directory))? {
         let bytes = read_whole_file(&open_segment_file(place, path.clone())?)?;
@@ -109,17 +101,13 @@ fn create_empty(
     let secret = ChecksumSeed::random().map_err(map_io_error("generate a secret for", &directory))?;
     let file = segments.take_file().map_err(map_io_error("create a log in", &directory))?;
     let live = Arc::new(LiveWalSegment { file, secret });
-    let mut tail = new_tail(place, config, align, segments, WalIndexAndSegments::default(), live);
+    let mut tail = new_tail(place, config, align, segments, WalContents::default(), live);
     tail.begin_segment(SegmentId(1)).map_err(map_io_error("create a log in", &directory))?;
     tail.fsync_and_retire_old_segments().map_err(map_io_error("sync", &directory))?;
     Ok(tail)
 }
 
-fn recover_existing(
-    place: &WalDirectoryAndIdentity,
-    config: WalConfig,
-    align: usize,
-) -> Result<WalSegmentAppender, WalError> {
+fn recover_existing(place: &WalHome, config: WalConfig, align: usize) -> Result<WalSegmentAppender, WalError> {
     let mut recovery = WalRecovery::read_segment_heads(place)?;
     let (index, end) = recovery.replay_all_segments()?;
     recovery.check_no_synced_batch_lost(&end)?;
@@ -129,7 +117,7 @@ fn recover_existing(
     recovery.rewrite_unsynced(&end)?;
     let (live, segments) = recovery.into_live_segments_and_pool(&end, config)?;
     let last = Arc::clone(&live[&end.header.segment]);
-    let archive = WalIndexAndSegments { index, live, relocating: None };
+    let archive = WalContents { index, live, relocating: None };
     let mut tail = new_tail(place, config, align, segments, archive, last);
     let LastValidWalBatch { header, next_seed } = end;
     (tail.segment, tail.offset) = (header.segment, header.offset + header.disk_bytes());
@@ -152,11 +140,11 @@ fn write_first_batch_after_boot(tail: &mut WalSegmentAppender) -> io::Result<()>
 /// Returns the tail of a log without batches.
 #[expect(clippy::too_many_arguments, reason = "they are what the two ways to open a log differ in")]
 fn new_tail(
-    place: &WalDirectoryAndIdentity,
+    place: &WalHome,
     config: WalConfig,
     align: usize,
     segments: SegmentFilePool,
-    archive: WalIndexAndSegments,
+    archive: WalContents,
     live: Arc<LiveWalSegment>,
 ) -> WalSegmentAppender {
     WalSegmentAppender {

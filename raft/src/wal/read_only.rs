@@ -18,17 +18,17 @@ use std::sync::{Arc, Mutex};
 
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition};
 
-use super::archive::{self, WalIndexAndSegments};
+use super::archive::{self, WalContents};
 use super::group_cache::lock_or_panic;
 use super::index::index_after;
 use super::recovery::{SalvagedWal, WalRecovery};
-use super::{GroupLogStatus, LogEntry, WalDirectoryAndIdentity, WalError};
+use super::{GroupLogStatus, LogEntry, WalError, WalHome};
 use crate::sys::disk::Disk;
 
 #[derive(Debug)]
 pub(crate) struct ReadOnlyWal {
     /// Oldest first.
-    stretches: Vec<Mutex<WalIndexAndSegments>>,
+    stretches: Vec<Mutex<WalContents>>,
     damage: Option<String>,
     /// In a damaged log: the index after the last entry of each group in any intact batch.
     seen_ends: BTreeMap<GroupId, u64>,
@@ -47,18 +47,18 @@ pub(crate) struct EntriesAfterSnapshot {
 impl ReadOnlyWal {
     /// Recovers the log of a data directory as its node would, or else what is left of it.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: PathBuf, id: DirectoryId) -> Result<Self, WalError> {
-        let place = WalDirectoryAndIdentity { disk, directory, id, boot: BootNumber::default() };
+        let place = WalHome { disk, directory, id, boot: BootNumber::default() };
         let mut recovery = WalRecovery::read_segment_heads(&place)?;
         let replayed = recovery.replay_all_segments();
         match replayed.and_then(|(index, end)| recovery.check_no_synced_batch_lost(&end).map(|()| (index, end))) {
             Ok((index, end)) => {
                 let (live, _unused) = recovery.split_live_and_unused_files(&end);
-                let stretches = vec![Mutex::new(WalIndexAndSegments { index, live, relocating: None })];
+                let stretches = vec![Mutex::new(WalContents { index, live, relocating: None })];
                 Ok(Self { stretches, damage: None, seen_ends: BTreeMap::new() })
             }
             Err(WalError::Damaged { what, .. }) => {
                 let SalvagedWal { stretches, segments, seen_ends } = recovery.salvage()?;
-                let open = |index| Mutex::new(WalIndexAndSegments { index, live: segments.clone(), relocating: None });
+                let open = |index| Mutex::new(WalContents { index, live: segments.clone(), relocating: None });
                 Ok(Self { stretches: stretches.into_iter().map(open).collect(), damage: Some(what), seen_ends })
             }
             Err(error) => Err(error),
@@ -71,8 +71,7 @@ impl ReadOnlyWal {
     }
 
     pub(crate) fn group_ids(&self) -> BTreeSet<GroupId> {
-        let groups =
-            |stretch: &Mutex<WalIndexAndSegments>| Vec::from_iter(lock_or_panic(stretch).index.groups.keys().copied());
+        let groups = |stretch: &Mutex<WalContents>| Vec::from_iter(lock_or_panic(stretch).index.groups.keys().copied());
         self.stretches.iter().flat_map(groups).collect()
     }
 

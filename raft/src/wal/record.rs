@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, LogPosition, Vote};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, LittleEndianSinkOrSource, layout};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, LittleEndian, layout};
 
 use super::secret::ChecksumSeed;
 use super::{LogEntry, WalEntryPayload};
@@ -119,7 +119,7 @@ impl WalRecord {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let out = &mut LittleEndianSinkOrSource(out);
+        let out = &mut LittleEndian(out);
         match self {
             Self::State(group, state) => (1_u8, group, state).put(out),
             Self::Append(group, entries) => {
@@ -209,7 +209,7 @@ fn skip_entries(input: &mut impl ByteSource) -> Result<(), DecodeError> {
 /// Decodes all records of a payload (in a head: those after the seed). `None` if they are malformed despite a valid
 /// checksum.
 pub(super) fn decode_records(payload: &Bytes) -> Option<Vec<WalRecord>> {
-    let mut input = LittleEndianSinkOrSource(payload.clone());
+    let mut input = LittleEndian(payload.clone());
     let mut records = Vec::new();
     while !input.remaining_bytes().is_empty() {
         records.push(input.read().ok()?);
@@ -220,7 +220,7 @@ pub(super) fn decode_records(payload: &Bytes) -> Option<Vec<WalRecord>> {
 /// Collects the entries of `group` in a payload into `found`; each truncates what was there from its index on. `None`
 /// as in [`decode_records`].
 pub(super) fn collect_group_entries(payload: &Bytes, group: GroupId, found: &mut Vec<LogEntry>) -> Option<()> {
-    let mut input = LittleEndianSinkOrSource(payload.clone());
+    let mut input = LittleEndian(payload.clone());
     while let Some((tag, rest)) = input.remaining_bytes().split_first() {
         // Most of a batch belongs to other groups.
         if [APPEND, REPLACE].contains(tag) && !rest.starts_with(&group.to_bits().to_le_bytes()) {

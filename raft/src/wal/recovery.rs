@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, WalSequence};
-use steadfast_codec::{ByteSource, LittleEndianSinkOrSource};
+use steadfast_codec::{ByteSource, LittleEndian};
 
 use super::batch::{
     BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, MAGIC, SegmentId, VERSION, WalBatchHeader, read_segment_checksum_seed,
 };
-use super::index::{WalIndex, WalSegmentAndOffset, index_after};
+use super::index::{WalIndex, WalPosition, index_after};
 use super::record::{WalRecord, decode_records};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, map_io_error, open_segment_file};
-use super::{WalConfig, WalDirectoryAndIdentity, WalError};
+use super::{WalConfig, WalError, WalHome};
 use crate::mutant::Mutant;
 
 /// Bytes of a closing batch's payload.
@@ -33,17 +33,12 @@ struct RecoveredBatch {
 impl RecoveredBatch {
     /// Returns the length of the segment that this is the head of, in bytes.
     fn declared_segment_size(&self) -> Option<u64> {
-        LittleEndianSinkOrSource(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
+        LittleEndian(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
     }
 }
 
 /// Returns the header at `offset`, if it verifies. Its payload may not.
-fn verified_header_at(
-    place: &WalDirectoryAndIdentity,
-    bytes: &[u8],
-    offset: usize,
-    secret: ChecksumSeed,
-) -> Option<WalBatchHeader> {
+fn verified_header_at(place: &WalHome, bytes: &[u8], offset: usize, secret: ChecksumSeed) -> Option<WalBatchHeader> {
     let bytes = bytes.get(offset..)?;
     let header = WalBatchHeader::parse_unverified(bytes)?;
     let here = header.directory == place.id && header.offset == offset as u64;
@@ -51,7 +46,7 @@ fn verified_header_at(
 }
 
 pub(super) struct WalRecovery<'a> {
-    location: &'a WalDirectoryAndIdentity,
+    location: &'a WalHome,
     files: Vec<SegmentFile>,
     /// The files with intact heads.
     heads: BTreeMap<SegmentId, usize>,
@@ -85,7 +80,7 @@ pub(super) struct SalvagedWal {
 }
 
 impl<'a> WalRecovery<'a> {
-    pub(super) fn read_segment_heads(location: &'a WalDirectoryAndIdentity) -> Result<Self, WalError> {
+    pub(super) fn read_segment_heads(location: &'a WalHome) -> Result<Self, WalError> {
         let mut recovery = Self {
             location,
             files: Vec::new(),
@@ -199,7 +194,7 @@ impl<'a> WalRecovery<'a> {
         let mut announced = None;
         for batch in batches {
             let WalBatchHeader { segment, offset, sequence, .. } = batch.header;
-            let at = WalSegmentAndOffset { segment, offset };
+            let at = WalPosition { segment, offset };
             let skip = if offset == 0 { HEAD_BYTES } else { 0 };
             let read = (skip <= batch.payload.len()).then(|| batch.payload.slice(skip..));
             let read = read.as_ref().and_then(decode_records);
@@ -349,7 +344,7 @@ impl<'a> WalRecovery<'a> {
         end: &LastValidWalBatch,
         config: WalConfig,
     ) -> Result<(BTreeMap<SegmentId, Arc<LiveWalSegment>>, SegmentFilePool), WalError> {
-        let WalDirectoryAndIdentity { disk, directory, .. } = self.location;
+        let WalHome { disk, directory, .. } = self.location;
         let mut segments = SegmentFilePool::new(Arc::clone(disk), directory, config.segment_bytes);
         let (live, unused) = self.split_live_and_unused_files(end);
         segments.retire_segments(Vec::new(), live.len()).map_err(map_io_error("keep", directory))?;

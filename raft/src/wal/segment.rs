@@ -12,7 +12,7 @@ use steadfast_codec::limits;
 use tokio::time::Instant;
 
 use super::secret::ChecksumSeed;
-use super::{WalDirectoryAndIdentity, WalError};
+use super::{WalError, WalHome};
 use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_disk_full_or_out_of_fds};
 
 #[derive(Debug)]
@@ -225,7 +225,7 @@ pub(super) fn map_io_error(action: &'static str, path: &Path) -> impl FnOnce(io:
     move |source| WalError::Io { action, path, source }
 }
 
-pub(super) fn open_segment_file(place: &WalDirectoryAndIdentity, path: PathBuf) -> Result<SegmentFile, WalError> {
+pub(super) fn open_segment_file(place: &WalHome, path: PathBuf) -> Result<SegmentFile, WalError> {
     let file = place.disk.open(&path).map_err(map_io_error("open", &path))?;
     let bytes = file.len_bytes().map_err(map_io_error("examine", &path))?;
     Ok(SegmentFile { path, file, bytes })

@@ -10,10 +10,10 @@ use steadfast_codec::types::{BootNumber, DirectoryId, WalSequence};
 use tokio::time::Instant;
 
 use super::WalConfig;
-use super::archive::{self, WalIndexAndSegments};
+use super::archive::{self, WalContents};
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
 use super::group_cache::lock_or_panic;
-use super::index::WalSegmentAndOffset;
+use super::index::WalPosition;
 use super::record::{STATE_BYTES_MAX, WalRecord};
 use super::secret::ChecksumSeed;
 use super::segment::{LiveWalSegment, SegmentFilePool};
@@ -33,7 +33,7 @@ pub(super) struct WalSegmentAppender {
     pub(super) align: usize,
     pub(super) segments: SegmentFilePool,
     /// What the log holds. It is locked for moments only, and never while the disk is busy.
-    pub(super) archive: Arc<Mutex<WalIndexAndSegments>>,
+    pub(super) archive: Arc<Mutex<WalContents>>,
     pub(super) limits: WalSegmentCountLimits,
     pub(super) gauges: Arc<WalSharedCounters>,
     /// The segment that is written to, and where in it the next batch goes.
@@ -53,7 +53,7 @@ pub(super) struct WalSegmentAppender {
 }
 
 impl WalSegmentAppender {
-    fn lock_archive(&self) -> MutexGuard<'_, WalIndexAndSegments> {
+    fn lock_archive(&self) -> MutexGuard<'_, WalContents> {
         lock_or_panic(&self.archive)
     }
 
@@ -138,7 +138,7 @@ impl WalSegmentAppender {
 
     /// Makes a batch of `records`, which count as part of the log from here on.
     fn encode_index_and_seal_batch(&mut self, records: &[WalRecord]) {
-        let at = WalSegmentAndOffset { segment: self.segment, offset: self.offset };
+        let at = WalPosition { segment: self.segment, offset: self.offset };
         self.buffer.begin_batch();
         records.iter().for_each(|record| self.buffer.push(record));
         let shared = Arc::clone(&self.archive);

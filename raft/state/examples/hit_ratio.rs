@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime, Slot, SlotMapEpoch, TtlMs, Value};
-use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::request::KeyCommand;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::{KEY_OVERHEAD_BYTES, access_stats};
@@ -81,7 +81,7 @@ fn steadfast_hits(trace: &[usize], room: usize, policy: EvictionPolicy) -> usize
             continue;
         }
         let (reads, keys_max) = (std::mem::take(&mut reads), limits::EVICTED_PER_ENTRY_MAX);
-        let eviction = EvictionLimitsAndReads { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() };
+        let eviction = EvictionRequest { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() };
         let value = Value::try_from(Bytes::new()).expect("a short value");
         let ttl = (!policy.evicts_all_keys()).then_some(TtlMs(ACCESSES as u64));
         let put = LogCommand::Write(KeyCommand::Put { key, value, ttl }.into());

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use steadfast_codec::limits;
 
 use crate::entry::call::RedisReply;
-use crate::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode};
+use crate::entry::request::{Atomicity, BatchExecutionContext};
 use crate::failure::Failure;
 use crate::limit;
 
@@ -20,7 +20,7 @@ const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommandLimitsAndSeed {
+pub struct CommandContext {
     pub reply_bytes_max: usize,
     /// Most collection items that it may visit.
     pub visits_max: usize,
@@ -31,7 +31,7 @@ pub struct CommandLimitsAndSeed {
     pub seed: u64,
 }
 
-impl CommandLimitsAndSeed {
+impl CommandContext {
     pub fn with_default_limits(seed: u64) -> Self {
         let (reply_bytes_max, visits_max) = (limits::REPLY_BYTES_MAX, limits::VISITS_MAX);
         Self {
@@ -59,14 +59,14 @@ impl CommandLimitsAndSeed {
     }
 
     /// Returns the inputs of a request's first command.
-    pub(crate) fn for_atomicity_mode(mode: &SingleTxnOrBatchMode) -> Self {
+    pub(crate) fn for_atomicity_mode(mode: &Atomicity) -> Self {
         match mode {
-            SingleTxnOrBatchMode::Single => Self::with_default_limits(0),
-            SingleTxnOrBatchMode::Transaction { read_bytes_max, .. } => {
+            Atomicity::Single => Self::with_default_limits(0),
+            Atomicity::Transaction { read_bytes_max, .. } => {
                 let reply_bytes_max = usize::try_from(*read_bytes_max).unwrap_or(usize::MAX);
                 Self { reply_bytes_max, ..Self::with_default_limits(0) }
             }
-            SingleTxnOrBatchMode::Batch(options) => Self::from_batch(options),
+            Atomicity::Batch(options) => Self::from_batch(options),
         }
     }
 

@@ -17,7 +17,7 @@ const TRANSFERS_MAX: usize = 2;
 /// How long an operator waits for a transfer.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
 
-type TermAndLeader = (LeaderTerm, NodeId);
+type ElectedLeader = (LeaderTerm, NodeId);
 
 /// A shard that has a leader whom all its voters follow.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ impl SimCluster {
     /// apart from operators' choices.
     pub(crate) async fn check_leadership_settles(&self) {
         let begun = Instant::now();
-        let mut leaders: BTreeMap<ShardId, (usize, TermAndLeader)> = BTreeMap::new();
+        let mut leaders: BTreeMap<ShardId, (usize, ElectedLeader)> = BTreeMap::new();
         while begun.elapsed() < CALM_DOWN {
             for (shard, newest) in self.current_leaders() {
                 let (changes, known) = leaders.entry(shard).or_insert((0, newest));
@@ -105,7 +105,7 @@ impl SimCluster {
     }
 
     /// Returns who leads which shard, and in which term, by the newest that any node knows.
-    fn current_leaders(&self) -> BTreeMap<ShardId, TermAndLeader> {
+    fn current_leaders(&self) -> BTreeMap<ShardId, ElectedLeader> {
         let mut leading = BTreeMap::new();
         for node in self.machines.iter().filter_map(SimMachine::node) {
             for LocalShardStatus { shard, term, leader, .. } in node.status().cluster().shards {

@@ -25,9 +25,7 @@ use steadfast_client::api::key::to_key64;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
-use steadfast_raft::node::api::{
-    KeyContent, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, ResponseHeader,
-};
+use steadfast_raft::node::api::{KeyContent, ListedKey, ReadConsistency, RequestError, ResponseHeader, ScanRequest};
 use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
@@ -193,7 +191,7 @@ impl ExportStream {
         let _turn = capacity.acquire_page_permit().await;
         let size = capacity.responses.reserve_page();
         let bytes_max = usize::try_from(size.bytes()).unwrap_or(usize::MAX);
-        let scan = KeyScanRangeAndLimits {
+        let scan = ScanRequest {
             db: self.db,
             from: self.from.clone(),
             prefix: self.params.prefix.clone(),

@@ -21,7 +21,7 @@ use steadfast_state::entry::meta::RestoreFence;
 
 use super::{setting, view};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "use `steadfast backup` and `steadfast restore`";
@@ -38,7 +38,7 @@ pub(in crate::http) async fn stream_backup(
     let deadline = setting::parse_deadline(app, request.uri())?;
     let backup = app.node.admin().begin_backup(deadline).await;
     let backup =
-        backup.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status().cluster()))?;
+        backup.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
     let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {
         let chunk = backup.next_chunk().await.inspect_err(|error| tracing::warn!(%error, "a backup was interrupted"));
         chunk.map(|chunk| chunk.map(|chunk| (chunk, backup)))
@@ -168,7 +168,7 @@ fn no_content(app: &HttpSharedState, result: Result<(), RestoreError>) -> HttpHa
 
 fn to_problem(app: &HttpSharedState, error: &RestoreError) -> Box<Problem> {
     if let RestoreError::Request(error) = error {
-        return request_error_to_problem(error, ReadOrWrite::Write, &app.node.status().cluster());
+        return request_error_to_problem(error, RequestKind::Write, &app.node.status().cluster());
     }
     if let RestoreError::OtherBackup(_) = error {
         let hint = "repeat the restore of that backup; or run `steadfast restore --abandon`, and empty the cluster with `redis-cli FLUSHALL`";

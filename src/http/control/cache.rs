@@ -16,7 +16,7 @@ use steadfast_state::entry::eviction::{EvictionPolicy, UnknownPolicyError};
 use super::setting;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth;
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 
@@ -88,7 +88,7 @@ pub(in crate::http) async fn handle_set_eviction(
     let (asked, deadline): (Eviction, _) = setting::read_json_request(app, request, EXAMPLE).await?;
     let policy = parse_policy(&asked.policy)?;
     let set = app.node.settings().set_eviction_policy(policy, deadline).await;
-    set.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster()))?;
+    set.map_err(|error| request_error_to_problem(&error, RequestKind::Write, &app.node.status().cluster()))?;
     Ok(auth::with_audit_detail(policy_response(policy), policy.to_string()))
 }
 

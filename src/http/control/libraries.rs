@@ -12,7 +12,7 @@ use steadfast_state::failure::Failure;
 use super::setting;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth::with_audit_detail;
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "send {\"code\": \"#!lua name=lib\\n...\"} as application/json";
@@ -37,7 +37,7 @@ pub(in crate::http) async fn handle_load_library(
     };
     let edited = app.node.settings().edit_libraries(add, deadline).await;
     edited
-        .map_err(|error| request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster()))?
+        .map_err(|error| request_error_to_problem(&error, RequestKind::Write, &app.node.status().cluster()))?
         .map_err(refuse)?;
     let answer = LibraryAnswer { name, stored: stored.into_inner() };
     Ok(with_audit_detail(json_response(StatusCode::OK, &answer), answer.name))

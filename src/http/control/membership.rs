@@ -405,7 +405,7 @@ mod tests {
     use steadfast_codec::types::{LogTime, ShardId};
     use steadfast_raft::cluster::membership::changes::RedundantMembershipChange;
     use steadfast_raft::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
-    use steadfast_state::entry::membership::PeerAndHttpAddresses;
+    use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::machine::meta::MembershipOperationRecord;
 
     use super::*;
@@ -562,7 +562,7 @@ mod tests {
 
     #[test]
     fn membership_history_json_shows_requester_and_reason() {
-        let addresses = PeerAndHttpAddresses { peer: "d:7401".to_owned(), http: String::new() };
+        let addresses = NodeAddresses { peer: "d:7401".to_owned(), http: String::new() };
         let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
         let mut progress = MembershipOperationProgress {
             operation: MembershipOperationId(41),

@@ -16,7 +16,7 @@ use crate::config::ByteSizeSetting;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 
 const EXAMPLE: &str = "send {\"prefix\": \"page:\", \"quota\": \"1GiB\", \"policy\": \"lru\"} as application/json";
@@ -88,7 +88,7 @@ fn edit_result_to_response(
         Ok(Err(error @ NamespaceError::NotFound(_))) => Err(ErrorCode::NoSuchName.with_hint(error.to_string(), HINT)),
         Ok(Err(error)) => Err(invalid_namespace_error(error.to_string())),
         Err(error) => {
-            let mut problem = request_error_to_problem(&error, ReadOrWrite::Write, &app.node.status().cluster());
+            let mut problem = request_error_to_problem(&error, RequestKind::Write, &app.node.status().cluster());
             if matches!(error, RequestError::Unknown(_)) {
                 problem.hint = Some(UNKNOWN_HINT.to_owned());
             }

@@ -17,7 +17,7 @@ use crate::access::secret;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
 use crate::resp::normalize_acl_command_rule;
 
@@ -34,7 +34,7 @@ pub(in crate::http) fn handle_whoami(app: &HttpSharedState) -> HttpHandlerResult
 
 pub(in crate::http) fn handle_list_users(app: &HttpSharedState) -> HttpHandlerResult {
     let unknown =
-        |why| request_error_to_problem(&RequestError::NotApplied(why), ReadOrWrite::Read, &app.node.status().cluster());
+        |why| request_error_to_problem(&RequestError::NotApplied(why), RequestKind::Read, &app.node.status().cluster());
     Ok(json_response(StatusCode::OK, &users_to_wire(app, &*app.node.settings().users().map_err(unknown)?)))
 }
 
@@ -135,7 +135,7 @@ fn acl_error_to_problem(app: &HttpSharedState, error: &AclChangeError) -> Box<Pr
         AclChangeError::NotFound(..) => ErrorCode::NoSuchName.with_hint(detail, hint),
         AclChangeError::InUse(_) => ErrorCode::NameInUse.with_hint(detail, hint),
         AclChangeError::Request(error) => {
-            request_error_to_problem(error, ReadOrWrite::Write, &app.node.status().cluster())
+            request_error_to_problem(error, RequestKind::Write, &app.node.status().cluster())
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::watch::KNOWN_PARAMETERS;
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 
@@ -34,7 +34,7 @@ pub(in crate::http) async fn handle_changes(
     }
     let changes = app.node.events().changes_since(db, &prefix, after, deadline).await;
     let ConfirmedChanges { keys, position } = changes.map_err(|refusal| {
-        request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &app.node.status().cluster())
+        request_error_to_problem(&RequestError::NotApplied(refusal), RequestKind::Read, &app.node.status().cluster())
     })?;
     let keys64 = keys.iter().flatten().map(|key| to_key64(key)).collect();
     Ok(json_response(StatusCode::OK, &ChangesAnswer { keys64, complete: keys.is_some(), position }))

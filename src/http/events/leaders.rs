@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
 use crate::http::sessions::{claim_view, parse_lock_name};
@@ -41,7 +41,7 @@ pub(in crate::http) async fn handle_observe(
     let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
     let info = app.node.sessions().inspect_lock(lock.clone(), Instant::now() + timeout).await;
     let info =
-        info.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &app.node.status().cluster()))?;
+        info.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
     let mut producer = LeaderEventProducer { node: app.node.clone(), lock, known: 0, wait, framing: stream.framing };
     Ok(stream.respond(producer.leader_event(info), producer))
 }

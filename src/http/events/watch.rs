@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
 
@@ -69,7 +69,7 @@ fn watch_error_to_problem(error: OpenWatchError, node: &Node) -> Box<Problem> {
             ErrorCode::BadParameter.with_hint(error.to_string(), hint)
         }
         OpenWatchError::Unavailable(refusal) => {
-            request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &node.status().cluster())
+            request_error_to_problem(&RequestError::NotApplied(refusal), RequestKind::Read, &node.status().cluster())
         }
     }
 }

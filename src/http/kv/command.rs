@@ -19,7 +19,7 @@ use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
 use super::request;
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::{auth, body};
 
@@ -87,7 +87,7 @@ pub(super) async fn authorize_and_parse_call(
     // Parsing copies the function's code from this node, which may have missed a replacement.
     if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
         let synced = Box::pin(node.settings().confirm_latest(deadline)).await;
-        synced.map_err(|error| request_error_to_problem(&error, ReadOrWrite::Read, &node.status().cluster()))?;
+        synced.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &node.status().cluster()))?;
     }
     if is_evalsha(&words[0]) {
         Box::pin(node.commands().fetch_scripts(rest.get(..1).unwrap_or_default())).await;

@@ -9,7 +9,7 @@ use crate::listener::DrainSignal;
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct GetOrLeaseParams {
+pub(super) struct LeaseParams {
     /// The key, and how long to wait for another client's fetch.
     pub(super) wait: LongPoll,
     pub(super) timing: FillPolicy,
@@ -17,7 +17,7 @@ pub(super) struct GetOrLeaseParams {
 
 pub(super) async fn get_or_acquire_fill_lease(
     node: &Node,
-    fetch: &GetOrLeaseParams,
+    fetch: &LeaseParams,
     mut draining: DrainSignal,
 ) -> Result<FillRead, LongPollReadError> {
     node.keys().get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait_for_drain_or_client_eof()).await
@@ -63,7 +63,7 @@ mod tests {
         let (versions, wait_max, timeout) = (ReadPreconditions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] = [revalidate_s, error_s].map(Duration::from_secs);
         let timing = FillPolicy { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
-        let fetch = GetOrLeaseParams { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
+        let fetch = LeaseParams { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
         let phase = watch::Sender::default();
         let draining = DrainSignal::new(phase.subscribe(), None);
         let read = Box::pin(get_or_acquire_fill_lease(node, &fetch, draining));

@@ -8,13 +8,13 @@ use steadfast_client::api::problem::Problem;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::keys::blocking::LongPollReadError;
-use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::body;
-use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use super::response::HttpHandlerResult;
 use crate::listener::DrainSignal;
 
@@ -77,7 +77,7 @@ async fn run_key_request(
             let read = || async {
                 match node.keys().get(key.clone(), consistency, deadline).await {
                     Ok(read) => Ok(response::render_get_response(read, &versions)),
-                    Err(error) => error_or_redirect(&error, ReadOrWrite::Read, &node, &head.uri),
+                    Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
                 }
             };
             return app.capacity.read_within_response_budget(deadline, read).await;
@@ -147,7 +147,7 @@ pub(super) async fn handle_command(
     let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
     let call = command::authorize_and_parse_call(&node, asked.db, words, deadline).await?;
-    let wanted = if call.is_write() { ReadOrWrite::Write } else { ReadOrWrite::Read };
+    let wanted = if call.is_write() { RequestKind::Write } else { RequestKind::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {
         let mut calls = vec![call];
@@ -167,11 +167,11 @@ pub(super) async fn handle_command(
 }
 
 async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> HttpHandlerResult {
-    let is_single = request.mode == SingleTxnOrBatchMode::Single;
+    let is_single = request.mode == Atomicity::Single;
     let render = if is_single { response::render_single_write_response } else { response::render_txn_response };
     match write_and_get_ttl_if_bound_hit(node, request, deadline).await {
         Ok((written, ends_in_ms)) => Ok(with_stages(render(&written, ends_in_ms), written.stages)),
-        Err(error) => error_or_redirect(&error, ReadOrWrite::Write, node, uri),
+        Err(error) => error_or_redirect(&error, RequestKind::Write, node, uri),
     }
 }
 
@@ -188,12 +188,12 @@ fn long_poll_error_or_redirect(error: &LongPollReadError, node: &Node, uri: &Uri
         LongPollReadError::NoReplica(replica) => {
             Ok(response::redirect_response(replica, ForwardingMode::Redirect, uri))
         }
-        LongPollReadError::Request(error) => error_or_redirect(error, ReadOrWrite::Read, node, uri),
+        LongPollReadError::Request(error) => error_or_redirect(error, RequestKind::Read, node, uri),
     }
 }
 
 /// Turns a failed request into a problem or a redirect.
-fn error_or_redirect(error: &RequestError, wanted: ReadOrWrite, node: &Node, uri: &Uri) -> HttpHandlerResult {
+fn error_or_redirect(error: &RequestError, wanted: RequestKind, node: &Node, uri: &Uri) -> HttpHandlerResult {
     match error {
         RequestError::Redirect(redirect) => Ok(response::redirect_response(redirect, node.forwarding_mode(), uri)),
         RequestError::NotApplied(_) | RequestError::Unknown(_) => {

@@ -21,7 +21,7 @@ use steadfast_raft::service::keys::blocking::FillPolicy;
 use steadfast_state::entry::request::Predicate;
 
 use super::condition::{self, ReadPreconditions};
-use super::lease::GetOrLeaseParams;
+use super::lease::LeaseParams;
 use super::wait::LongPoll;
 use crate::http::problem::ErrorCode;
 use crate::http::query::{QueryParam, QueryParams, bad_escape_error};
@@ -60,7 +60,7 @@ pub(super) enum KeyOperation {
     /// Read it once it has changed, or is there.
     Wait(LongPoll),
     /// Read it, or get a lease to fetch it.
-    GetOrLease(GetOrLeaseParams),
+    GetOrLease(LeaseParams),
     Put {
         key: Key,
         ttl: Option<TtlMs>,
@@ -84,7 +84,7 @@ pub(super) fn parse_get(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
     let operation = match (parse_fill_lease_durations(&query, consistency)?, wait_max) {
         (Some(timing), wait_max) => {
             let wait = wait(wait_max.unwrap_or(LEASE_DEFAULT));
-            KeyOperation::GetOrLease(GetOrLeaseParams { wait, timing })
+            KeyOperation::GetOrLease(LeaseParams { wait, timing })
         }
         (None, Some(wait_max)) => KeyOperation::Wait(wait(wait_max)),
         (None, None) => KeyOperation::Get { key, consistency, versions },

@@ -22,7 +22,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
-    ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ResponseHeader, ShardResponse, ValueOrType,
+    ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ReportedValue, ResponseHeader, ShardResponse,
 };
 use steadfast_raft::service::keys::blocking::FillRead;
 use steadfast_raft::service::keys::large_replies::ReplyStream;
@@ -83,8 +83,8 @@ pub(super) fn render_get_response(answer: ShardResponse<Option<FoundKey>>, versi
     let unchanged = versions.if_none_match.as_ref().is_some_and(|known| known.matches(revision));
     let (status, body) = match content {
         _ if unchanged => (StatusCode::NOT_MODIFIED, Body::empty()),
-        ValueOrType::Value(value) => (StatusCode::OK, Body::from(value.into_bytes())),
-        ValueOrType::Collection(kind) => {
+        ReportedValue::Value(value) => (StatusCode::OK, Body::from(value.into_bytes())),
+        ReportedValue::Collection(kind) => {
             let mut response = problem::problem_response(&problem::wrong_type_error(kind));
             let headers = response.headers_mut();
             add_shard_headers(headers, &origin, guarantee);
@@ -390,7 +390,7 @@ mod tests {
 
     fn sample_value(expires_in: Option<TtlMs>) -> Option<FoundKey> {
         let value = Value::try_from(Bytes::from_static(b"hello")).expect("a short value");
-        Some(FoundKey { content: ValueOrType::Value(value), revision: Revision(7), expires_in })
+        Some(FoundKey { content: ReportedValue::Value(value), revision: Revision(7), expires_in })
     }
 
     fn sample_write(result: WriteResult) -> ShardResponse<WriteResult> {
@@ -648,7 +648,7 @@ mod tests {
 
     #[tokio::test]
     async fn reading_a_collection_as_a_value_names_the_right_command() {
-        let content = ValueOrType::Collection(ValueType::SortedSet);
+        let content = ReportedValue::Collection(ValueType::SortedSet);
         let found = Some(FoundKey { content, revision: Revision(7), expires_in: None });
         let response = render_get_response(sample_read(found), &ReadPreconditions::default());
         assert_eq!(response.status(), 409);

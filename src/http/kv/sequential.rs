@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::request::{parse_ttl, reject_content_range};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 use crate::http::{auth, body};
@@ -35,7 +35,7 @@ pub(in crate::http) async fn handle_put(
     let value = body::read_value(body, &app.node, deadline).await?;
     let stored = app.node.keys().put_sequential(prefix, value, ttl, deadline).await;
     let (key, revision) =
-        stored.map_err(|it| request_error_to_problem(&it, ReadOrWrite::Write, &app.node.status().cluster()))?;
+        stored.map_err(|it| request_error_to_problem(&it, RequestKind::Write, &app.node.status().cluster()))?;
     let (key, key64) = text_or_base64(key.as_bytes());
     Ok(json_response(StatusCode::CREATED, &SequentialKey { key, key64, revision: Exact(revision.0) }))
 }

@@ -25,7 +25,7 @@ use steadfast_raft::node::api::{
 };
 use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::modifiers::IdempotencyError;
-use steadfast_state::entry::namespace::QuotaOrValueSizeLimit;
+use steadfast_state::entry::namespace::NamespaceLimit;
 use steadfast_state::entry::session::SessionError;
 
 pub(crate) use self::code::ErrorCode;
@@ -37,7 +37,7 @@ const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
 /// The kind of request: the same error is less serious for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadOrWrite {
+pub(super) enum RequestKind {
     Read,
     Write,
 }
@@ -101,7 +101,7 @@ pub(super) fn panic_problem(mutates: bool) -> Box<Problem> {
 
 pub(super) fn request_error_to_problem(
     error: &RequestError,
-    wanted: ReadOrWrite,
+    wanted: RequestKind,
     status: &LocalClusterStatus,
 ) -> Box<Problem> {
     let detail = error.to_string();
@@ -121,7 +121,7 @@ pub(super) fn request_error_to_problem(
             Problem { status, ..*ErrorCode::OutcomeUnknown.with_detail(detail) }
         }
     };
-    if wanted == ReadOrWrite::Read && 500 <= problem.status {
+    if wanted == RequestKind::Read && 500 <= problem.status {
         (problem.status, problem.outcome, problem.retry) = (503, Outcome::NotApplied, Retry::Safe);
     }
     Box::new(Problem { leader: leader_for_error(error, status), ..problem })
@@ -162,8 +162,8 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
         }
         RequestRefusal::Forbidden { .. } => ErrorCode::Forbidden,
         RequestRefusal::OverLimit(violation) => match violation.limit {
-            QuotaOrValueSizeLimit::Quota => ErrorCode::NamespaceFull,
-            QuotaOrValueSizeLimit::ValueSize => ErrorCode::ValueTooLarge,
+            NamespaceLimit::Quota => ErrorCode::NamespaceFull,
+            NamespaceLimit::ValueSize => ErrorCode::ValueTooLarge,
         },
         RequestRefusal::Session(error) => session_error_code(*error),
         RequestRefusal::Idempotency(error) => idempotency_error_code(*error),
@@ -293,8 +293,8 @@ mod tests {
             (RequestRefusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
             (RequestRefusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
             (RequestRefusal::TooLarge { why: "why".into() }, 413, "too-large"),
-            (over_limit_refusal(QuotaOrValueSizeLimit::Quota), 507, "namespace-full"),
-            (over_limit_refusal(QuotaOrValueSizeLimit::ValueSize), 413, "value-too-large"),
+            (over_limit_refusal(NamespaceLimit::Quota), 507, "namespace-full"),
+            (over_limit_refusal(NamespaceLimit::ValueSize), 413, "value-too-large"),
             (RequestRefusal::OldRelease, 503, "old-release"),
             (RequestRefusal::Stopping { node: NODE }, 503, "stopping"),
             (RequestRefusal::Halted { shard: SHARD, node: NODE, why }, 503, "halted"),
@@ -326,7 +326,7 @@ mod tests {
         all
     }
 
-    fn over_limit_refusal(limit: QuotaOrValueSizeLimit) -> RequestRefusal {
+    fn over_limit_refusal(limit: NamespaceLimit) -> RequestRefusal {
         RequestRefusal::OverLimit(NamespaceViolation { limit, bytes_max: 1, namespace: "n".into() }.into())
     }
 
@@ -355,7 +355,7 @@ mod tests {
         for (refusal, http_status, code) in all_refusals() {
             let detail = refusal.to_string();
             let problem =
-                request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Write, &sample_status());
+                request_error_to_problem(&RequestError::NotApplied(refusal), RequestKind::Write, &sample_status());
             assert_eq!((problem.status, problem.code.as_str()), (http_status, code));
             assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Safe), "{code}");
             assert_eq!(problem.detail, detail);
@@ -368,7 +368,7 @@ mod tests {
     fn unknown_write_outcome_is_not_retryable() {
         for (unknown, http_status) in all_unknown_outcomes() {
             let problem =
-                request_error_to_problem(&RequestError::Unknown(unknown), ReadOrWrite::Write, &sample_status());
+                request_error_to_problem(&RequestError::Unknown(unknown), RequestKind::Write, &sample_status());
             assert_eq!((problem.status, problem.code.as_str()), (http_status, "outcome-unknown"));
             assert_eq!((problem.outcome, problem.retry), (Outcome::Unknown, Retry::Never));
             assert!(!problem_response(&problem).headers().contains_key(RETRY_AFTER));
@@ -382,7 +382,7 @@ mod tests {
         let refused = refused.chain(of_sessions.map(|(error, status)| (RequestRefusal::Session(error), status)));
         let doubted = all_unknown_outcomes().into_iter().map(|(unknown, _)| (RequestError::Unknown(unknown), 503));
         for (error, status) in refused.map(|(it, status)| (RequestError::NotApplied(it), status)).chain(doubted) {
-            let problem = request_error_to_problem(&error, ReadOrWrite::Read, &sample_status());
+            let problem = request_error_to_problem(&error, RequestKind::Read, &sample_status());
             assert_eq!(problem.status, status.min(503), "{error}");
             assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Safe), "{error}");
         }
@@ -391,11 +391,11 @@ mod tests {
     #[test]
     fn problem_response_names_the_leader_when_it_is_known() {
         let error = RequestError::Unknown(UnknownOutcomeCause::ConnectionLost { node: NODE });
-        let problem = request_error_to_problem(&error, ReadOrWrite::Write, &sample_status());
+        let problem = request_error_to_problem(&error, RequestKind::Write, &sample_status());
         let leader = Leader { id: 2, http: Some("http://b:7301".to_owned()) };
         assert_eq!(problem.leader, Some(leader));
         let error = RequestError::NotApplied(RequestRefusal::NoLeader { shard: SHARD, waited_ms: 1 });
-        assert_eq!(request_error_to_problem(&error, ReadOrWrite::Write, &sample_status()).leader, None);
+        assert_eq!(request_error_to_problem(&error, RequestKind::Write, &sample_status()).leader, None);
     }
 
     #[test]
@@ -404,7 +404,7 @@ mod tests {
         for (is_leader, leader) in [(true, Some(Leader { id: 2, http: Some(http.clone()) })), (false, None)] {
             let redirect = Redirect { shard: SHARD, node: NODE, is_leader, http: http.clone() };
             let error = RequestError::Redirect(redirect);
-            for wanted in [ReadOrWrite::Read, ReadOrWrite::Write] {
+            for wanted in [RequestKind::Read, RequestKind::Write] {
                 let problem = request_error_to_problem(&error, wanted, &sample_status());
                 assert_eq!((problem.status, problem.code.as_str()), (421, "not-led-here"));
                 assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Never));

@@ -16,12 +16,7 @@ use crate::resp::command::{
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
-    RedisSubcommandSpec(
-        "COUNT",
-        0..=0,
-        &[],
-        Immediate(|it| Ok(count_reply(DataOrConnectionCommand::all(it.table).count()))),
-    ),
+    RedisSubcommandSpec("COUNT", 0..=0, &[], Immediate(|it| Ok(count_reply(KnownCommand::all(it.table).count())))),
     RedisSubcommandSpec("DOCS", 0..=UNLIMITED_ARGS, &[], Immediate(command_docs)),
     RedisSubcommandSpec(
         "GETKEYS",
@@ -68,13 +63,14 @@ const TIPS: &[(&str, &[&str])] = &[
     ("response_policy:all_succeeded", &["FLUSHALL", "FLUSHDB", "MSET", "PING"]),
 ];
 
+/// A command that the Redis port has: one on data, or one on the connection.
 #[derive(Clone, Copy, Debug)]
-enum DataOrConnectionCommand {
+enum KnownCommand {
     Operation(&'static CommandSpec),
     Connection(&'static ConnectionCommandSpec),
 }
 
-impl DataOrConnectionCommand {
+impl KnownCommand {
     fn all(table: ConnectionCommandTable) -> impl Iterator<Item = Self> {
         // Keyless operations are internal parts of connection commands.
         let operations = OPERATIONS.iter().filter(|it| it.keys != KeySpec::NONE);
@@ -229,11 +225,11 @@ pub(super) fn bare_command_info_or_help(it: ConnectionCommandContext<'_>) -> Res
 
 fn command_info(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     if it.args.is_empty() {
-        return Ok(RedisReply::List(DataOrConnectionCommand::all(it.table).map(|it| it.info_reply(None)).collect()));
+        return Ok(RedisReply::List(KnownCommand::all(it.table).map(|it| it.info_reply(None)).collect()));
     }
     let entry = |name: &Bytes| {
         let mut parts = name.splitn(2, |byte| *byte == b'|');
-        let command = DataOrConnectionCommand::find(it.table, parts.next()?)?;
+        let command = KnownCommand::find(it.table, parts.next()?)?;
         let Some(asked) = parts.next() else { return Some(command.info_reply(None)) };
         let subcommand = command.subcommands().into_iter().find(|(name, _)| is_keyword(asked, name))?;
         Some(command.info_reply(Some(subcommand)))
@@ -245,12 +241,12 @@ fn command_info(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 }
 
 fn command_docs(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let commands = DataOrConnectionCommand::find_by_names(it.table, it.args).into_iter();
-    Ok(RedisReply::Map(commands.flatten().map(DataOrConnectionCommand::docs_entry).collect()))
+    let commands = KnownCommand::find_by_names(it.table, it.args).into_iter();
+    Ok(RedisReply::Map(commands.flatten().map(KnownCommand::docs_entry).collect()))
 }
 
 fn command_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let mut commands: Vec<_> = DataOrConnectionCommand::all(it.table).collect();
+    let mut commands: Vec<_> = KnownCommand::all(it.table).collect();
     match it.args {
         [] => {}
         [filter, by, value] if is_keyword(filter, "FILTERBY") => {
@@ -265,7 +261,7 @@ fn command_list(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
         }
         _ => return Err(SYNTAX_ERROR),
     }
-    Ok(RedisReply::List(commands.into_iter().map(DataOrConnectionCommand::lowercase_name).collect()))
+    Ok(RedisReply::List(commands.into_iter().map(KnownCommand::lowercase_name).collect()))
 }
 
 /// Returns the operation that these words call, and its keys.
@@ -284,7 +280,7 @@ fn find_keys(words: &[Bytes]) -> Result<(&'static CommandSpec, Vec<RedisReply>),
 
 fn command_getkeysandflags(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (operation, keys) = find_keys(it.args)?;
-    let flags = status_set(DataOrConnectionCommand::Operation(operation).key_flags().iter().copied());
+    let flags = status_set(KnownCommand::Operation(operation).key_flags().iter().copied());
     Ok(RedisReply::List(keys.into_iter().map(|key| RedisReply::List(vec![key, flags.clone()])).collect()))
 }
 

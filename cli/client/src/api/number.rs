@@ -24,7 +24,7 @@ impl<T: Display> Serialize for Exact<T> {
 
 impl<'de, T: FromStr + TryFrom<i64> + TryFrom<u64>> Deserialize<'de> for Exact<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrStringVisitor(PhantomData))
+        deserializer.deserialize_any(NumberVisitor(PhantomData))
     }
 }
 
@@ -75,9 +75,9 @@ impl JsonSchema for Exact<u64> {
 }
 
 /// Reads a number or its text.
-struct NumberOrStringVisitor<T>(PhantomData<T>);
+struct NumberVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr + TryFrom<i64> + TryFrom<u64>> Visitor<'_> for NumberOrStringVisitor<T> {
+impl<T: FromStr + TryFrom<i64> + TryFrom<u64>> Visitor<'_> for NumberVisitor<T> {
     type Value = Exact<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

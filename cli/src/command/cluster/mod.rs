@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use self::survey::survey_cluster;
-use super::change::ConfirmAndWaitFlags;
+use super::change::AwaitedChangeFlags;
 use super::change::wait_for_operation;
 use super::error::CliError;
 use super::stderr::print_stderr;
@@ -80,7 +80,7 @@ pub enum ClusterSubcommand {
         /// Odd, at least 3, and at most the number of nodes
         count: u16,
         #[command(flatten)]
-        flags: ConfirmAndWaitFlags,
+        flags: AwaitedChangeFlags,
     },
     /// End an upgrade that was held open; nodes can then no longer go back
     #[command(long_about = FINISH_UPGRADE_HELP)]

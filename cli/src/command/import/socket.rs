@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use steadfast_rdb::TruncatedBytesWithFullLength;
+use steadfast_rdb::StringHead;
 
 /// How long each of a server's addresses may take to accept.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ impl SourceSocket {
     }
 
     /// Reads a value of this length and the line end after it, keeping only the first `bytes_max` bytes.
-    pub(super) fn read_value(&mut self, len: u64, bytes_max: u64) -> io::Result<TruncatedBytesWithFullLength> {
+    pub(super) fn read_value(&mut self, len: u64, bytes_max: u64) -> io::Result<StringHead> {
         let mut head = Vec::new();
         self.0.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(map_timeout_error)?;
         let rest = (len - head.len() as u64).saturating_add(2);
@@ -80,7 +80,7 @@ impl SourceSocket {
         if passed.map_err(map_timeout_error)? < rest {
             return Err(closed_error());
         }
-        Ok(TruncatedBytesWithFullLength { head, len })
+        Ok(StringHead { head, len })
     }
 }
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use rand::RngExt;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, SlotMapEpoch};
-use steadfast_state::entry::membership::PeerAndHttpAddresses;
+use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{self, GroupCreationPhase, MetaCommand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -264,7 +264,7 @@ impl ClusterBootstrapper {
             }
             let announced = self.ctx.transport().peer(*node).and_then(|peer| peer.announcement());
             let http = announced.map(|announced| announced.http).unwrap_or_default();
-            (*node, PeerAndHttpAddresses { peer: listed.0.clone(), http })
+            (*node, NodeAddresses { peer: listed.0.clone(), http })
         };
         let first = meta::InitialClusterMap {
             cluster: claim.cluster,

@@ -12,7 +12,7 @@
 use steadfast_codec::limits;
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
-use steadfast_state::entry::membership::{MembershipRequest, PeerAndHttpAddresses};
+use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, timeout_at};
@@ -217,7 +217,7 @@ impl LocalMembershipReconciler {
         asked: &MembershipChangeRequest,
         peer: &PeerAddress,
         deadline: Instant,
-    ) -> Result<(PeerAndHttpAddresses, String), MembershipChangeError> {
+    ) -> Result<(NodeAddresses, String), MembershipChangeError> {
         let map = table.cluster_map();
         let timeout = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
         let met = match timeout_at(timeout, self.ctx.transport().fetch_node_info(peer)).await {
@@ -249,7 +249,7 @@ impl LocalMembershipReconciler {
         if let Some(why) = why_cannot_join(map, &met, peer, replaced) {
             return Err(MembershipChangeError::Conflict(why));
         }
-        Ok((PeerAndHttpAddresses { peer: met.peer.0, http: met.http }, met.zone))
+        Ok((NodeAddresses { peer: met.peer.0, http: met.http }, met.zone))
     }
 }
 

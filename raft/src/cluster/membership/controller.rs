@@ -23,7 +23,7 @@ use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, Node
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalMembershipReconciler;
-use crate::cluster::placement::policy::{self, NodeHealthAndShardSizes};
+use crate::cluster::placement::policy::{self, PlacementFacts};
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM};
@@ -227,7 +227,7 @@ impl MetaLeaderMembershipDriver<'_> {
         &self,
         map: &ClusterMap,
         is_settled: impl Fn(NodeId) -> bool,
-        cluster_state: &NodeHealthAndShardSizes,
+        cluster_state: &PlacementFacts,
         settled: &mut SettledOperations,
     ) -> Option<MembershipOperationStep> {
         let before = std::mem::take(settled);
@@ -250,7 +250,7 @@ impl MetaLeaderMembershipDriver<'_> {
     }
 
     /// A new replica gets its vote once it has the entries, which it may not have applied yet.
-    fn are_nodes_ready(&self, cluster_state: &NodeHealthAndShardSizes, meta_index: u64) -> bool {
+    fn are_nodes_ready(&self, cluster_state: &PlacementFacts, meta_index: u64) -> bool {
         let mut sound = cluster_state.reachable.difference(&cluster_state.degraded);
         sound.all(|node| self.membership.monitor.is_ready_as_of(*node, meta_index))
     }

@@ -6,7 +6,7 @@ use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequ
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
-use super::policy::{self, BlockedReplicaMove, NodeHealthAndShardSizes};
+use super::policy::{self, BlockedReplicaMove, PlacementFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementPlan {
@@ -47,7 +47,7 @@ pub struct PlacementBlockingShard {
 pub(crate) fn plan_request(
     map: &ClusterMap,
     request: &MembershipRequest,
-    cluster_state: &NodeHealthAndShardSizes,
+    cluster_state: &PlacementFacts,
 ) -> Option<PlacementPlan> {
     let begin =
         MembershipOperationStep::Begin { request: request.clone(), requested_by: String::new(), history_max: 0 };
@@ -105,7 +105,7 @@ pub(crate) fn plan_request(
     })
 }
 
-fn warnings_for(map: &ClusterMap, request: &MembershipRequest, cluster_state: &NodeHealthAndShardSizes) -> Vec<String> {
+fn warnings_for(map: &ClusterMap, request: &MembershipRequest, cluster_state: &PlacementFacts) -> Vec<String> {
     match request {
         MembershipRequest::Drain { node } => quorum_warnings_if_node_stops(map, *node, cluster_state),
         MembershipRequest::Add { .. }
@@ -137,7 +137,7 @@ fn shards_left_with_other_count(
 pub(crate) fn quorum_warnings_if_node_stops(
     map: &ClusterMap,
     stopped: NodeId,
-    cluster_state: &NodeHealthAndShardSizes,
+    cluster_state: &PlacementFacts,
 ) -> Vec<String> {
     let others = map.nodes().iter().filter(|(node, _)| **node != stopped);
     let others = others.filter(|(_, record)| record.phase != NodePhase::Joining);
@@ -179,10 +179,7 @@ fn describe_quorum_loss(map: &ClusterMap, stopped: NodeId, gone: &[(&NodeId, &No
     }
 }
 
-fn shards_without_eligible_leader(
-    map: &ClusterMap,
-    cluster_state: &NodeHealthAndShardSizes,
-) -> Vec<BlockedReplicaMove> {
+fn shards_without_eligible_leader(map: &ClusterMap, cluster_state: &PlacementFacts) -> Vec<BlockedReplicaMove> {
     let can_lead = |replica: &ReplicaId| {
         let node = map.nodes().get(&replica.node());
         node.is_some_and(|node| node.phase == NodePhase::Active) && cluster_state.reachable.contains(&replica.node())
@@ -199,7 +196,7 @@ fn shards_without_eligible_leader(
 /// Returns the moves not yet started on this map, and the blocked ones.
 pub(crate) fn remaining_changes(
     map: &ClusterMap,
-    cluster_state: &NodeHealthAndShardSizes,
+    cluster_state: &PlacementFacts,
 ) -> (Vec<PlannedReplicaMove>, Vec<BlockedReplicaMove>) {
     let joined = map.nodes().iter().filter(|(_, node)| node.phase == NodePhase::Joining);
     let joined: Vec<_> = joined.map(|(node, _)| MetaCommand::Joined { node: *node }).collect();
@@ -207,10 +204,7 @@ pub(crate) fn remaining_changes(
     run_policy_to_completion(after, cluster_state)
 }
 
-pub(crate) fn changes_in_progress(
-    map: &ClusterMap,
-    cluster_state: &NodeHealthAndShardSizes,
-) -> Vec<PlannedReplicaMove> {
+pub(crate) fn changes_in_progress(map: &ClusterMap, cluster_state: &PlacementFacts) -> Vec<PlannedReplicaMove> {
     let nodes = |replicas: &[ReplicaId]| replicas.iter().map(|replica| replica.node()).collect();
     let changes = map.pending_changes().iter();
     let of = |(shard, begun): (&ShardId, &PendingShardReplicaChange)| {
@@ -223,7 +217,7 @@ fn estimate_move_cost_and_risk(
     shard: ShardId,
     from: Vec<NodeId>,
     to: Vec<NodeId>,
-    cluster_state: &NodeHealthAndShardSizes,
+    cluster_state: &PlacementFacts,
 ) -> PlannedReplicaMove {
     let reachable = to.iter().filter(|node| cluster_state.reachable.contains(node)).count();
     // Every node has a replica of the meta shard, whether it votes or not.
@@ -240,7 +234,7 @@ fn estimate_move_cost_and_risk(
 
 fn run_policy_to_completion(
     mut map: ClusterMap,
-    cluster_state: &NodeHealthAndShardSizes,
+    cluster_state: &PlacementFacts,
 ) -> (Vec<PlannedReplicaMove>, Vec<BlockedReplicaMove>) {
     let mut changes = Vec::new();
     map = simulate_pending_changes_done(map);

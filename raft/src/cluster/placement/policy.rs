@@ -38,8 +38,9 @@ const META_VOTERS_MAX: usize = 5;
 /// The fewest replicas of a shard, and voters of the meta shard, given enough nodes.
 const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 
+/// The next step of placement, and the moves that cannot be made now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PlacementDecisionAndBlockers {
+pub(crate) struct PlacementDecision {
     pub(crate) decision: Option<MembershipOperationStep>,
     /// What should be done and cannot be.
     pub(crate) blocked: Vec<BlockedReplicaMove>,
@@ -53,8 +54,9 @@ pub(crate) struct BlockedReplicaMove {
     pub(crate) needs_another_node: bool,
 }
 
+/// What placement knows of nodes and shards besides the cluster map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeHealthAndShardSizes {
+pub(crate) struct PlacementFacts {
     pub(crate) reachable: BTreeSet<NodeId>,
     pub(crate) shard_bytes: BTreeMap<ShardId, u64>,
     /// The nodes that have replicas which do not run.
@@ -63,7 +65,7 @@ pub(crate) struct NodeHealthAndShardSizes {
     pub(crate) free_bytes: BTreeMap<NodeId, u64>,
 }
 
-impl NodeHealthAndShardSizes {
+impl PlacementFacts {
     /// Whether a node's disk can take a shard: two snapshots of it, and its log.
     fn has_disk_space_for(&self, node: NodeId, shard: ShardId) -> bool {
         let bytes = self.shard_bytes.get(&shard).copied().unwrap_or(0);
@@ -72,13 +74,10 @@ impl NodeHealthAndShardSizes {
     }
 }
 
-pub(crate) fn next_placement_step(
-    map: &ClusterMap,
-    cluster_state: &NodeHealthAndShardSizes,
-) -> PlacementDecisionAndBlockers {
+pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementFacts) -> PlacementDecision {
     let founding = map.shards().values().any(|record| record.phase == GroupCreationPhase::Creating);
     if map.is_paused() || founding {
-        return PlacementDecisionAndBlockers::default();
+        return PlacementDecision::default();
     }
     let view = PlacementPlannerState::new(map, cluster_state);
     let mut blocked = Vec::new();
@@ -89,7 +88,7 @@ pub(crate) fn next_placement_step(
     decision = decision.or_else(|| view.spread_over_zones());
     decision = decision.or_else(|| view.balance_replicas());
     decision = decision.or_else(|| view.balance_preferred_leaders());
-    PlacementDecisionAndBlockers { decision, blocked }
+    PlacementDecision { decision, blocked }
 }
 
 /// Whether every data shard has as many replicas as the map asks for.
@@ -101,7 +100,7 @@ pub(crate) fn has_replica_count(map: &ClusterMap) -> bool {
 /// Says why an active node stays short of replicas: its disk is full, or some do not run.
 pub(crate) fn why_node_lacks_replicas(
     map: &ClusterMap,
-    cluster_state: &NodeHealthAndShardSizes,
+    cluster_state: &PlacementFacts,
     node: NodeId,
 ) -> Option<String> {
     let view = PlacementPlannerState::new(map, cluster_state);
@@ -128,7 +127,7 @@ pub(crate) fn why_node_lacks_replicas(
 
 struct PlacementPlannerState<'a> {
     map: &'a ClusterMap,
-    cluster_state: &'a NodeHealthAndShardSizes,
+    cluster_state: &'a PlacementFacts,
     /// Each shard's nodes once the moves in progress finish.
     target_nodes: BTreeMap<ShardId, Vec<NodeId>>,
     /// Replicas of each node, those of the meta shard aside.
@@ -136,7 +135,7 @@ struct PlacementPlannerState<'a> {
 }
 
 impl<'a> PlacementPlannerState<'a> {
-    fn new(map: &'a ClusterMap, cluster_state: &'a NodeHealthAndShardSizes) -> Self {
+    fn new(map: &'a ClusterMap, cluster_state: &'a PlacementFacts) -> Self {
         let nodes = |replicas: &[ReplicaId]| replicas.iter().map(|it| it.node()).collect::<Vec<_>>();
         let place = |shard: &ShardId| match map.pending_changes().get(shard) {
             Some(change) if !change.is_rolling_back => nodes(&change.replicas),

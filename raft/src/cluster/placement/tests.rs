@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 use super::plan::{self, PlacementPlan};
-use super::policy::{self, NodeHealthAndShardSizes};
+use super::policy::{self, PlacementFacts};
 use super::{initial_placement, *};
 
 /// Returns how many shards each node leads, if the first of its replicas that is up leads each
@@ -91,7 +91,7 @@ fn every_slot_has_one_shard() {
 /// A cluster that is nothing but its map, and who is up.
 struct PlacementTestCluster {
     map: ClusterMap,
-    up: NodeHealthAndShardSizes,
+    up: PlacementFacts,
 }
 
 impl PlacementTestCluster {
@@ -106,7 +106,7 @@ impl PlacementTestCluster {
         };
         let map = ClusterMap::default().preview(&MetaCommand::Bootstrap(first)).expect("an empty map");
         let reachable = nodes.into_iter().collect();
-        Self { map, up: NodeHealthAndShardSizes { reachable, ..NodeHealthAndShardSizes::default() } }
+        Self { map, up: PlacementFacts { reachable, ..PlacementFacts::default() } }
     }
 
     fn apply_command(&mut self, command: &MetaCommand) -> bool {
@@ -202,8 +202,8 @@ impl PlacementTestCluster {
     }
 }
 
-fn node_addresses(node: u32) -> PeerAndHttpAddresses {
-    PeerAndHttpAddresses { peer: format!("node-{node}:7401"), http: String::new() }
+fn node_addresses(node: u32) -> NodeAddresses {
+    NodeAddresses { peer: format!("node-{node}:7401"), http: String::new() }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
-use steadfast_state::entry::membership::PeerAndHttpAddresses;
+use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
 use self::health::ImportEvictionTracker;
@@ -119,20 +119,20 @@ impl StatusMonitor {
         let Some(claim) = self.ctx.directory.current_claim() else { return Vec::new() };
         let table = self.ctx.routing_table();
         let recorded = table.cluster_map().nodes().iter();
-        let mut listed: Vec<(NodeId, PeerAndHttpAddresses)> =
+        let mut listed: Vec<(NodeId, NodeAddresses)> =
             recorded.map(|(node, record)| (*node, record.addresses.clone())).collect();
         if !table.has_cluster_map() {
-            let addresses = |it: &PeerAddress| PeerAndHttpAddresses { peer: it.0.clone(), http: String::new() };
+            let addresses = |it: &PeerAddress| NodeAddresses { peer: it.0.clone(), http: String::new() };
             listed = claim.nodes.iter().map(|(node, it)| (*node, addresses(it))).collect();
         }
         listed.into_iter().map(|(node, it)| self.node_status(claim.node, node, it)).collect()
     }
 
     /// Prefers the addresses that a node announced to those that are `listed`.
-    fn node_status(&self, me: NodeId, node: NodeId, listed: PeerAndHttpAddresses) -> NodeReachability {
+    fn node_status(&self, me: NodeId, node: NodeId, listed: NodeAddresses) -> NodeReachability {
         let peer = self.ctx.transport().peer(node);
         let told = peer.as_ref().and_then(PeerHandle::announcement);
-        let told = told.map(|told| PeerAndHttpAddresses { peer: told.peer.0, http: told.http });
+        let told = told.map(|told| NodeAddresses { peer: told.peer.0, http: told.http });
         let newest = if node == me { self.ctx.own_addresses() } else { told.unwrap_or(listed) };
         let phase = self.ctx.routing_table().cluster_map().nodes().get(&node).map(|record| record.phase);
         NodeReachability {

@@ -11,7 +11,7 @@ use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
-use crate::cluster::placement::policy::NodeHealthAndShardSizes;
+use crate::cluster::placement::policy::PlacementFacts;
 use crate::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
 use crate::node::{BUILD_VERSION, elapsed_ms, is_age_within};
 use crate::replica::Shard;
@@ -222,7 +222,7 @@ impl StatusMonitor {
     }
 
     /// Returns the input for placement: reachable nodes, shard sizes, free disk space.
-    pub(crate) fn placement_observations(&self) -> NodeHealthAndShardSizes {
+    pub(crate) fn placement_observations(&self) -> PlacementFacts {
         let peers = self.ctx.transport().peers().into_iter().filter(PeerHandle::is_connected);
         let reachable = peers.map(|peer| peer.node_id()).chain([self.ctx.node_id()]).collect();
         let (mut shard_bytes, mut free_bytes) = (BTreeMap::new(), BTreeMap::new());
@@ -240,7 +240,7 @@ impl StatusMonitor {
                 *most = replica.bytes.max(*most);
             }
         }
-        NodeHealthAndShardSizes { reachable, shard_bytes, degraded, free_bytes }
+        PlacementFacts { reachable, shard_bytes, degraded, free_bytes }
     }
 
     fn own_report(&self) -> NodeReport {

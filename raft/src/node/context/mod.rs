@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::membership::PeerAndHttpAddresses;
+use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -119,8 +119,8 @@ impl NodeContext {
         *self.memory_refusal.lock()
     }
 
-    pub(crate) fn own_addresses(&self) -> PeerAndHttpAddresses {
-        PeerAndHttpAddresses { peer: self.config.peer_advertise.0.clone(), http: self.config.http_advertise.clone() }
+    pub(crate) fn own_addresses(&self) -> NodeAddresses {
+        NodeAddresses { peer: self.config.peer_advertise.0.clone(), http: self.config.http_advertise.clone() }
     }
 
     /// Returns the nodes of a group's other replicas, in order of preference.

@@ -74,7 +74,7 @@ impl RoutingTable {
 mod tests {
 
     use steadfast_codec::types::{ClusterId, LogTime, NodeId};
-    use steadfast_state::entry::membership::PeerAndHttpAddresses;
+    use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::entry::meta::{InitialClusterMap, MetaCommand};
     use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
     use steadfast_state::machine::ShardStateMachine;
@@ -86,7 +86,7 @@ mod tests {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
         let first = InitialClusterMap {
             cluster: ClusterId(7),
-            nodes: nodes.map(|node| (node, PeerAndHttpAddresses::default())).to_vec(),
+            nodes: nodes.map(|node| (node, NodeAddresses::default())).to_vec(),
             shards: placement::initial_placement(&nodes, shards, 3),
         };
         let commands = vec![LogCommand::Meta(MetaCommand::Bootstrap(first))];

@@ -36,7 +36,7 @@ use crate::node::build_release;
 use crate::sys::disk::{Disk, is_disk_full_or_out_of_fds};
 use crate::transport::boots::BootChain;
 use crate::transport::bootstrap::BootstrapClaim;
-use crate::transport::hello::ClusterAndNodeId;
+use crate::transport::hello::MemberId;
 
 const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of a directory that the first release can read.
@@ -44,8 +44,9 @@ const FIRST_VERSION: u16 = 2;
 const DAMAGE_ADVICE: &str =
     "do not repair it, and keep the directory: start a new node on another one, and replace this one";
 
+/// Whether a data directory has an identity file yet.
 #[derive(Debug)]
-pub(crate) enum NewOrExistingIdentity {
+pub(crate) enum FoundIdentity {
     /// Call [`DataDirIdentityFile::generate`], then [`DataDirIdentityFile::persist_new`] once the log exists.
     New,
     /// Call [`DataDirIdentityFile::record_boot`] before anything else.
@@ -101,15 +102,15 @@ impl From<io::Error> for BootstrapClaimError {
     }
 }
 
-pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<NewOrExistingIdentity, AtomicFileError> {
+pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<FoundIdentity, AtomicFileError> {
     let read = IDENTITY_FILE.read_versioned(FIRST_VERSION, &*disk, &path, DAMAGE_ADVICE)?;
-    let Some((version, body)) = read else { return Ok(NewOrExistingIdentity::New) };
+    let Some((version, body)) = read else { return Ok(FoundIdentity::New) };
     let (file, build) = (path.join(IDENTITY_FILE.name), build_release());
     match IdentityFileContents::decode(version, body) {
         Ok(IdentityFileContents { required_release: needed, .. }) if build < needed => {
             Err(AtomicFileError::NewerRelease { path: file, needed, build })
         }
-        Ok(contents) => Ok(NewOrExistingIdentity::Existing(Box::new(DataDirIdentityFile { disk, path, contents }))),
+        Ok(contents) => Ok(FoundIdentity::Existing(Box::new(DataDirIdentityFile { disk, path, contents }))),
         Err(malformed) => Err(AtomicFileError::Damaged { path: file, malformed, advice: DAMAGE_ADVICE }),
     }
 }
@@ -208,9 +209,9 @@ impl DataDirIdentityFile {
     }
 
     /// Returns the cluster and node id, if any.
-    pub(crate) fn member(&self) -> Option<ClusterAndNodeId> {
+    pub(crate) fn member(&self) -> Option<MemberId> {
         let claim = self.contents.claim.as_ref()?;
-        Some(ClusterAndNodeId { cluster: claim.cluster, node: claim.node })
+        Some(MemberId { cluster: claim.cluster, node: claim.node })
     }
 
     fn persist_and_replace(&mut self, known: IdentityFileContents) -> io::Result<()> {
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
     use crate::sys::disk::SimDisk;
     use crate::sys::net::PeerAddress;
-    use crate::transport::boots::{BootChainLookupResult, BootNumberAndNonce};
+    use crate::transport::boots::{BootChainLookupResult, BootId};
 
     const DIRECTORY: &str = "/data";
     const LEASE: Duration = Duration::from_millis(600);
@@ -281,22 +282,22 @@ mod tests {
     }
 
     fn create_identity(disk: &Arc<SimDisk>, seed: u64) -> DataDirIdentityFile {
-        assert!(matches!(read_from_disk(disk), Ok(NewOrExistingIdentity::New)));
+        assert!(matches!(read_from_disk(disk), Ok(FoundIdentity::New)));
         let random = &mut StdRng::seed_from_u64(seed);
         let identity = DataDirIdentityFile::generate(Arc::<SimDisk>::clone(disk), test_dir(), LEASE, random);
         identity.persist_new().unwrap();
         identity
     }
 
-    fn read_from_disk(disk: &Arc<SimDisk>) -> Result<NewOrExistingIdentity, AtomicFileError> {
+    fn read_from_disk(disk: &Arc<SimDisk>) -> Result<FoundIdentity, AtomicFileError> {
         read_identity(Arc::<SimDisk>::clone(disk), test_dir())
     }
 
     #[track_caller]
     fn reopen_identity(disk: &Arc<SimDisk>) -> DataDirIdentityFile {
         match read_from_disk(disk).unwrap() {
-            NewOrExistingIdentity::New => panic!("there is an identity"),
-            NewOrExistingIdentity::Existing(identity) => *identity,
+            FoundIdentity::New => panic!("there is an identity"),
+            FoundIdentity::Existing(identity) => *identity,
         }
     }
 
@@ -319,7 +320,7 @@ mod tests {
         assert_eq!(identity.current_boot(), BootNumber(2));
         assert_eq!(identity.boots().find_boot(start), BootChainLookupResult::Same);
         assert_eq!(
-            identity.boots().find_boot(BootNumberAndNonce { nonce: 0, ..identity.boots().last_boot() }),
+            identity.boots().find_boot(BootId { nonce: 0, ..identity.boots().last_boot() }),
             BootChainLookupResult::OtherNonce
         );
     }
@@ -354,7 +355,7 @@ mod tests {
             let error = identity.accept_claim(&other).unwrap_err();
             assert!(matches!(error, BootstrapClaimError::AlreadyClaimed { .. }), "{error}");
         }
-        let member = ClusterAndNodeId { cluster: ClusterId(7), node: NodeId(2) };
+        let member = MemberId { cluster: ClusterId(7), node: NodeId(2) };
         assert_eq!(identity.member(), Some(member));
         assert_eq!(identity.current_claim(), Some(&test_claim(7, 2)));
     }

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use rand::Rng;
 use steadfast_codec::types::{BootNumber, ClusterId, NodeId, ReleaseVersion, WalSequence};
 
-use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, NewOrExistingIdentity};
+use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, FoundIdentity};
 use self::peer_history::PersistedPeerBoots;
 use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
 use crate::node::{HELD_UPGRADE_SUFFIX, build_release};
@@ -32,9 +32,9 @@ use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full_or_out_of_fds};
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::BootstrapClaim;
 use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::{ClusterAndNodeId, HandshakeInfo};
+use crate::transport::hello::{HandshakeInfo, MemberId};
 use crate::transport::refusal::ConnectionRefusal;
-use crate::wal::{self, Wal, WalConfig, WalDirectoryAndIdentity, WalOpenMode, WalWriter};
+use crate::wal::{self, Wal, WalConfig, WalHome, WalOpenMode, WalWriter};
 
 pub(crate) mod atomic_file;
 pub mod identity;
@@ -140,14 +140,14 @@ fn open_identity_and_wal(
     let open_log = |identity: &DataDirIdentityFile, start| {
         let (disk, directory) = (Arc::clone(disk), log.clone());
         let (id, boot) = (identity.directory_id(), identity.current_boot());
-        wal::open_wal(&WalDirectoryAndIdentity { disk, directory, id, boot }, start, wal_config).map_err(to_start_error)
+        wal::open_wal(&WalHome { disk, directory, id, boot }, start, wal_config).map_err(to_start_error)
     };
     let lease = settings.election_max;
     let unwritten = |error: io::Error| directory_io_error(path, "its identity", &error);
     let opened = identity::read_identity(Arc::clone(disk), path.clone()).map_err(to_start_error)?;
     reserve::free_reserve(&**disk, path).map_err(|error| directory_io_error(path, "its reserve", &error))?;
     match opened {
-        NewOrExistingIdentity::New => {
+        FoundIdentity::New => {
             let identity = DataDirIdentityFile::generate(Arc::clone(disk), path.clone(), lease, random);
             disk.create_dir_all(&log).map_err(|error| directory_io_error(path, "its log", &error))?;
             let (wal, writer) = open_log(&identity, WalOpenMode::Create)?;
@@ -156,7 +156,7 @@ fn open_identity_and_wal(
             identity.persist_new().map_err(unwritten)?;
             Ok((identity, wal, writer))
         }
-        NewOrExistingIdentity::Existing(mut identity) => {
+        FoundIdentity::Existing(mut identity) => {
             identity.record_boot(lease, random).map_err(unwritten)?;
             let (wal, writer) = open_log(&identity, WalOpenMode::Reopen)?;
             Ok((*identity, wal, writer))
@@ -196,7 +196,7 @@ fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartEr
 
 impl DataDirectory {
     /// Returns the cluster and node id, if any.
-    pub(crate) fn member(&self) -> Option<ClusterAndNodeId> {
+    pub(crate) fn member(&self) -> Option<MemberId> {
         self.identity.lock().member()
     }
 

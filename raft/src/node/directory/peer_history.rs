@@ -26,7 +26,7 @@ use steadfast_codec::{Decode, DecodeError, Encode, layout};
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::mutant::Mutant;
 use crate::sys::disk::Disk;
-use crate::transport::boots::{BootChainLookupResult, BootNumberAndNonce};
+use crate::transport::boots::{BootChainLookupResult, BootId};
 use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::hello::HandshakeInfo;
 use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
@@ -40,15 +40,16 @@ const LOST_DATA_SEQUENCE: WalSequence = WalSequence(u64::MAX);
 
 #[derive(Debug, Default)]
 pub(crate) struct PersistedPeerBoots {
-    peers: BTreeMap<NodeId, PeerBootAndSyncRecord>,
+    peers: BTreeMap<NodeId, PeerRecord>,
     /// Whether something changed since the last [`PersistedPeerBoots::take_unsaved`].
     changed: bool,
 }
 
+/// What a node remembers of a peer, to notice a directory that was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PeerBootAndSyncRecord {
+struct PeerRecord {
     directory: DirectoryId,
-    start: BootNumberAndNonce,
+    start: BootId,
     /// Never decreases.
     synced: WalSequence,
 }
@@ -74,7 +75,7 @@ impl PersistedPeerBoots {
     pub(crate) fn record_handshake(&mut self, presented: &HandshakeInfo) {
         let Some(member) = presented.member else { return };
         let (directory, start) = (presented.directory, presented.current_boot());
-        self.update_entry(member.node, PeerBootAndSyncRecord { directory, start, synced: presented.synced });
+        self.update_entry(member.node, PeerRecord { directory, start, synced: presented.synced });
     }
 
     /// Fails if the peer must not go on.
@@ -93,7 +94,7 @@ impl PersistedPeerBoots {
         if remembered.synced == LOST_DATA_SEQUENCE {
             return Err(lost_log_refusal(node, exchange.synced, LOST_DATA_SEQUENCE));
         }
-        self.update_entry(node, PeerBootAndSyncRecord { synced: exchange.synced, ..remembered });
+        self.update_entry(node, PeerRecord { synced: exchange.synced, ..remembered });
         Ok(())
     }
 
@@ -128,7 +129,7 @@ impl PersistedPeerBoots {
         self.changed = true;
     }
 
-    fn update_entry(&mut self, node: NodeId, mut new: PeerBootAndSyncRecord) {
+    fn update_entry(&mut self, node: NodeId, mut new: PeerRecord) {
         if let Some(old) = self.peers.get(&node) {
             new.synced = new.synced.max(old.synced);
             if *old == new {
@@ -145,7 +146,7 @@ pub(crate) fn write_peers_file(disk: &dyn Disk, directory: &Path, unsaved: &[u8]
     PEERS_FILE.replace(disk, directory, unsaved)
 }
 
-impl PeerBootAndSyncRecord {
+impl PeerRecord {
     fn check_handshake(&self, node: NodeId, presented: &HandshakeInfo) -> Result<(), ConnectionRefusal> {
         if Mutant::WipedNodeReturns.is_enabled() {
             return Ok(());
@@ -200,13 +201,13 @@ fn lost_log_refusal(node: NodeId, recovered: WalSequence, remembered: WalSequenc
     ConnectionRefusal::new(ConnectionRefusalCode::LostLog, text)
 }
 
-layout!(struct PeerBootAndSyncRecord { directory, start, synced });
+layout!(struct PeerRecord { directory, start, synced });
 
-fn encode_peers(peers: &BTreeMap<NodeId, PeerBootAndSyncRecord>) -> Bytes {
+fn encode_peers(peers: &BTreeMap<NodeId, PeerRecord>) -> Bytes {
     peers.to_bytes()
 }
 
-fn decode_peers(body: Bytes) -> Result<BTreeMap<NodeId, PeerBootAndSyncRecord>, DecodeError> {
+fn decode_peers(body: Bytes) -> Result<BTreeMap<NodeId, PeerRecord>, DecodeError> {
     BTreeMap::from_bytes(body)
 }
 
@@ -220,7 +221,7 @@ mod tests {
     use crate::sys::disk::SimDisk;
     use crate::sys::net::PeerAddress;
     use crate::transport::boots::BootChain;
-    use crate::transport::hello::ClusterAndNodeId;
+    use crate::transport::hello::MemberId;
 
     const NODE: NodeId = NodeId(2);
 
@@ -229,7 +230,7 @@ mod tests {
         let mut boots = BootChain::with_first_boot(directory, nonces[0]);
         nonces[1..].iter().for_each(|nonce| boots.add_boot(*nonce));
         HandshakeInfo {
-            member: Some(ClusterAndNodeId { cluster: ClusterId(1), node: NODE }),
+            member: Some(MemberId { cluster: ClusterId(1), node: NODE }),
             directory,
             boots,
             recovered: WalSequence(recovered),

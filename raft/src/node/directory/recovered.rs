@@ -25,7 +25,7 @@ use crate::snapshot::SledSnapshotStore;
 use crate::sys::disk::{Disk, RealDisk};
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::BootstrapClaim;
-use crate::wal::{self, WalConfig, WalDirectoryAndIdentity, WalOpenMode};
+use crate::wal::{self, WalConfig, WalHome, WalOpenMode};
 
 pub const FORMER_DIRECTORY: &str = "before-recovery";
 /// The smallest that the settings allow. The node's own setting applies from its next segment.
@@ -70,7 +70,7 @@ impl RecoveredDirectory {
             segments_max: tuning.segments_max,
             memory_bytes_max: tuning.log_memory_bytes_max,
         };
-        let log = WalDirectoryAndIdentity { disk: Arc::clone(&disk), directory, id, boot };
+        let log = WalHome { disk: Arc::clone(&disk), directory, id, boot };
         drop(wal::open_wal(&log, WalOpenMode::Create, config).map_err(io::Error::other)?);
         let nodes: Vec<_> =
             map.nodes().iter().map(|(node, it)| (*node, PeerAddress(it.addresses.peer.clone()))).collect();

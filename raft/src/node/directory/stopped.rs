@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{GroupId, ShardId};
 
-use super::identity::{self, NewOrExistingIdentity};
+use super::identity::{self, FoundIdentity};
 use super::{directory_io_error, to_start_error};
 use crate::node::NodeStartError;
 use crate::replica::snapshots::{OfflineReplica, ReplicaExtent};
 use crate::snapshot::SledSnapshotStore;
 use crate::sys::disk::{Disk, DiskFile, WriteProtectedDisk};
-use crate::transport::hello::ClusterAndNodeId;
+use crate::transport::hello::MemberId;
 use crate::wal::{ReadOnlyWal, WalError};
 
 #[derive(Debug)]
 pub struct OfflineDataDirectory {
     path: PathBuf,
-    member: ClusterAndNodeId,
+    member: MemberId,
     log: ReadOnlyWal,
     snapshots: SledSnapshotStore,
     /// Keeps the node from starting meanwhile. A copy may lack the file.
@@ -40,8 +40,8 @@ impl OfflineDataDirectory {
             Err(error) => return Err(directory_io_error(path, "its lock", &error)),
         };
         let identity = match identity::read_identity(Arc::clone(&disk), path.to_owned()).map_err(to_start_error)? {
-            NewOrExistingIdentity::Existing(identity) => identity,
-            NewOrExistingIdentity::New => {
+            FoundIdentity::Existing(identity) => identity,
+            FoundIdentity::New => {
                 let path = path.display();
                 return Err(NodeStartError(format!(
                     "{path} is not a node's data directory: it has no identity; use the path given \
@@ -65,7 +65,7 @@ impl OfflineDataDirectory {
         Ok(Self { path: path.to_owned(), member, log, snapshots, _lock: lock })
     }
 
-    pub fn member(&self) -> ClusterAndNodeId {
+    pub fn member(&self) -> MemberId {
         self.member
     }
 

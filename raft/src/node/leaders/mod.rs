@@ -29,8 +29,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::policy::{
-    LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, LeaderTenureAndFollowers,
-    PlannedLeaderTransfer,
+    LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, Leadership, PlannedLeaderTransfer,
 };
 use super::context::NodeContext;
 use super::replicas::LocalReplicas;
@@ -270,10 +269,10 @@ impl LeaderBalancer {
 }
 
 /// Returns what the leader here knows of its shard, if the replica here leads.
-fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<LeaderTenureAndFollowers> {
+fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<Leadership> {
     let followers = shard.followers().filter(|_| shard.is_leader())?;
     let able = followers.iter().filter(|it| it.is_voter && shard.is_follower_responsive(it));
-    Some(LeaderTenureAndFollowers {
+    Some(Leadership {
         leading_for,
         joint: 1 < shard.voter_sets().len(),
         followers: able.map(|it| (it.replica.node(), shard.can_take_over_quickly(it))).collect(),

@@ -57,14 +57,15 @@ pub(super) struct LeaderBalancerShardInput {
     /// Who leads it, as far as is known here.
     pub(super) leader: Option<NodeId>,
     /// What its leader knows of it, if that is this node.
-    pub(super) leader_view: Option<LeaderTenureAndFollowers>,
+    pub(super) leader_view: Option<Leadership>,
     /// Transfers of the last [`limits::TRANSFERS_WINDOW`].
     pub(super) transfers: usize,
     pub(super) is_operator_choice: bool,
 }
 
+/// What leader balancing knows of a shard that this node leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LeaderTenureAndFollowers {
+pub(super) struct Leadership {
     pub(super) leading_for: Duration,
     /// Whether the voters are being changed.
     pub(super) joint: bool,

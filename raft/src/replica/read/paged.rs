@@ -6,7 +6,7 @@ use steadfast_codec::types::{Database, LogTime, Slot};
 use steadfast_codec::{ConvertingCodec, DecodeError, LIST32, layout};
 use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::paged::PagedReply;
-use steadfast_state::context::CommandLimitsAndSeed;
+use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl ReadQuery for PagedRead {
         deadline: Instant,
     ) -> UnconfirmedReadResult<PagedReply> {
         let query = self.query.clone();
-        let context = CommandLimitsAndSeed::for_paged_read(self.memory_bytes_max, runtime::task_rng().random());
+        let context = CommandContext::for_paged_read(self.memory_bytes_max, runtime::task_rng().random());
         let read = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
             let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
             let reply = match &query {

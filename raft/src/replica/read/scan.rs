@@ -23,8 +23,9 @@ use crate::replica::lookup::ShardReadError;
 const ITEM_PAGE_ELEMENTS: usize = 4_096;
 const ITEM_PAGE_BYTES: usize = 256 << 10;
 
+/// One page of a shard's keys to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyScanRangeAndLimits {
+pub struct ScanRequest {
     pub db: Database,
     /// The least key; keys are compared as bytes.
     pub from: Bytes,
@@ -132,7 +133,7 @@ impl Shard {
 
     pub(crate) async fn scan_linearizable(
         &self,
-        scan: &KeyScanRangeAndLimits,
+        scan: &ScanRequest,
         deadline: Instant,
     ) -> Result<ShardScanPage, ShardReadError> {
         self.linearizable_barrier(deadline).await?;
@@ -155,7 +156,7 @@ impl Shard {
     /// Scans the local state if it is no staler than `max`, and also returns its maximum age.
     pub(crate) async fn scan_stale(
         &self,
-        scan: &KeyScanRangeAndLimits,
+        scan: &ScanRequest,
         max: Option<Duration>,
         deadline: Instant,
     ) -> Result<(ShardScanPage, Duration), ShardReadError> {
@@ -180,7 +181,7 @@ impl Shard {
 /// the state's time must advance first.
 fn scan_page_unless_expiry_due(
     state: &ShardStateMachine,
-    scan: &KeyScanRangeAndLimits,
+    scan: &ScanRequest,
     stamp: LogTime,
 ) -> Result<ShardScanPage, LogTime> {
     let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
@@ -258,9 +259,9 @@ mod tests {
         state
     }
 
-    fn scan_request(from: &str, prefix: &str, keys_max: u32, bytes_max: u32) -> KeyScanRangeAndLimits {
+    fn scan_request(from: &str, prefix: &str, keys_max: u32, bytes_max: u32) -> ScanRequest {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        KeyScanRangeAndLimits {
+        ScanRequest {
             db: Database::ZERO,
             from: bytes(from),
             prefix: bytes(prefix),
@@ -273,7 +274,7 @@ mod tests {
     /// Returns the keys, and the last key covered.
     fn scanned_keys(
         state: &ShardStateMachine,
-        scan: &KeyScanRangeAndLimits,
+        scan: &ScanRequest,
         stamp: u64,
     ) -> Result<(String, Option<String>), u64> {
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("text");

@@ -32,7 +32,7 @@ use openraft::EntryPayload;
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf};
 use steadfast_codec::types::LogPosition;
 use steadfast_codec::{
-    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, OptionalValueCodec, ValueWithCodec, layout,
+    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, Formatted, OptionalValueCodec, layout,
 };
 
 use super::types::{
@@ -62,7 +62,7 @@ pub(crate) fn split_entry(entry: &RaftEntry) -> (LogPosition, PayloadKind, Bytes
         EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()),
         EntryPayload::Normal(commands) => (PayloadKind::Commands, commands.0.clone()),
         EntryPayload::Membership(membership) => {
-            (PayloadKind::Membership, ValueWithCodec(RaftWireFormat, membership).to_bytes())
+            (PayloadKind::Membership, Formatted(RaftWireFormat, membership).to_bytes())
         }
     };
     (to_log_position(&entry.log_id), kind, bytes)
@@ -115,7 +115,7 @@ impl CustomFieldCodec<Vec<RaftEntry>> for RaftWireFormat {
                 EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()).put(out),
                 EntryPayload::Normal(commands) => (PayloadKind::Commands, &commands.0).put(out),
                 EntryPayload::Membership(members) => {
-                    (PayloadKind::Membership, ValueWithCodec(Self, members).to_bytes()).put(out);
+                    (PayloadKind::Membership, Formatted(Self, members).to_bytes()).put(out);
                 }
             }
         }

@@ -28,7 +28,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::types::{GroupId, LogPosition};
 use steadfast_codec::types::{LeaderTerm, ReplicaId};
-use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, ValueWithCodec, limits};
+use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, Formatted, limits};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
 use tokio::time::Instant;
@@ -508,7 +508,7 @@ fn write_and_report_if_verified(
             pacing_sleep();
         }
     }
-    let manifest = tally.to_manifest(group, position, ValueWithCodec(RaftWireFormat, &content.membership).to_bytes());
+    let manifest = tally.to_manifest(group, position, Formatted(RaftWireFormat, &content.membership).to_bytes());
     let is_checked = writer.publish_and_report_if_verified(&manifest)?;
     Ok((manifest, is_checked))
 }
@@ -533,7 +533,7 @@ mod tests {
     use crate::snapshot::PlainSnapshotStore;
     use crate::sys::disk::{Disk, SimDisk};
     use crate::sys::runtime::{self, Task};
-    use crate::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalDirectoryAndIdentity, WalEntryPayload, WalOpenMode};
+    use crate::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
 
     const GROUP: GroupId = GroupId::first_attempt(ShardId(1));
 
@@ -564,12 +564,7 @@ mod tests {
             let shared: Arc<dyn Disk> = Arc::new(disk.clone());
             let directory = PathBuf::from("/data/log");
             shared.create_dir_all(&directory).expect("there is room");
-            let place = WalDirectoryAndIdentity {
-                disk: Arc::clone(&shared),
-                directory,
-                id: DirectoryId(1),
-                boot: BootNumber(1),
-            };
+            let place = WalHome { disk: Arc::clone(&shared), directory, id: DirectoryId(1), boot: BootNumber(1) };
             let config = WalConfig { segment_bytes: 1 << 20, segments_max: 4, memory_bytes_max: 8 << 20 };
             let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
             let _writer = runtime::spawn(writer.run_async_with_simulated_sync(|| Duration::from_millis(1)));

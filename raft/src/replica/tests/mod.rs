@@ -42,9 +42,7 @@ use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::{self, Task, watch};
 use crate::transport::PeerRequestHandler;
 use crate::transport::frame::PeerRequestKind;
-use crate::wal::{
-    self, GroupsDueForSnapshot, LogEntry, WalConfig, WalDirectoryAndIdentity, WalEntryPayload, WalOpenMode,
-};
+use crate::wal::{self, GroupsDueForSnapshot, LogEntry, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
 
 mod proposals;
 mod receive;
@@ -66,8 +64,7 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let directory = PathBuf::from("/data/log");
         disk.create_dir_all(&directory).expect("a simulated disk has room");
-        let place =
-            WalDirectoryAndIdentity { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: BootNumber(1) };
+        let place = WalHome { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: BootNumber(1) };
         let config = WalConfig { segment_bytes: 16 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
         let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
         let log = wal.group_log(GROUP);

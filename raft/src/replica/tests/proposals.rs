@@ -21,7 +21,7 @@ use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
 use crate::transport::boots::BootChain;
 use crate::transport::exchange::PeerStatusMessage;
-use crate::transport::hello::{ClusterAndNodeId, HandshakeInfo};
+use crate::transport::hello::{HandshakeInfo, MemberId};
 use crate::transport::{PeerRequestHandler, PeerTransport, TransportCallbacks};
 use crate::wal::Wal;
 
@@ -36,7 +36,7 @@ pub(super) const TIMERS: RaftTimers = RaftTimers {
 pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let directory = PathBuf::from("/log");
-    let place = WalDirectoryAndIdentity { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
+    let place = WalHome { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
     let config = WalConfig { segment_bytes: 64 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
     let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).unwrap();
     runtime::spawn(writer.run_async_with_simulated_sync(move || sync_latency));
@@ -45,7 +45,7 @@ pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
 
 pub(super) async fn start_transport(fabric: &SimNetwork, node: NodeId, handle: PeerRequestHandler) -> PeerTransport {
     let presented = HandshakeInfo {
-        member: Some(ClusterAndNodeId { cluster: ClusterId(1), node }),
+        member: Some(MemberId { cluster: ClusterId(1), node }),
         directory: DirectoryId(node.0.into()),
         boots: BootChain::with_first_boot(DirectoryId(node.0.into()), 1),
         recovered: WalSequence(0),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::{LeaderTerm, Vote};
-use steadfast_codec::{Encode, ValueWithCodec};
+use steadfast_codec::{Encode, Formatted};
 
 use super::*;
 use crate::replica::rpc::RaftWireFormat;
@@ -50,7 +50,7 @@ async fn send_snapshot(shard: &Shard, vote: RaftVote, index: u64) -> RaftVote {
     let chunks: Vec<_> = content.state.snapshot_chunks().collect();
     chunks.iter().for_each(|chunk| tally.add_chunk(chunk));
     let manifest =
-        tally.to_manifest(GROUP, position_at(index), ValueWithCodec(RaftWireFormat, &content.membership).to_bytes());
+        tally.to_manifest(GROUP, position_at(index), Formatted(RaftWireFormat, &content.membership).to_bytes());
     let begin = SnapshotBeginRequest { transfer: 1, vote, manifest };
     shard.clone().handle_snapshot_begin(begin).await.unwrap();
     for (number, bytes) in (0..).zip(chunks) {

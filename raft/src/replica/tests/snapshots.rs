@@ -19,7 +19,7 @@ use crate::replica::snapshots::{RecoveredShardState, ShardSnapshots};
 use crate::snapshot::PlainSnapshotStore;
 use crate::sys::disk::{Disk, SimDisk};
 use crate::sys::runtime;
-use crate::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalDirectoryAndIdentity, WalEntryPayload, WalOpenMode};
+use crate::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalEntryPayload, WalHome, WalOpenMode};
 
 /// A shard's log and snapshots on a disk that can be damaged.
 struct SnapshotRecoveryFixture {
@@ -33,7 +33,7 @@ struct SnapshotRecoveryFixture {
 impl SnapshotRecoveryFixture {
     fn open(disk: SimDisk, boot: u64, start: WalOpenMode) -> Self {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let place = WalDirectoryAndIdentity {
+        let place = WalHome {
             disk: Arc::clone(&shared),
             directory: PathBuf::from("/data/log"),
             id: DirectoryId(1),

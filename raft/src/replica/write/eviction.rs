@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId};
-use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy, NAMESPACE_READ_BYTES};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest, NAMESPACE_READ_BYTES};
 use steadfast_state::keyspace::access_stats;
 use tokio::time::Instant;
 
@@ -36,17 +36,18 @@ const COLD_KEYS_DIVISOR: usize = 8;
 
 /// A leader's view of memory budgets and recent reads.
 #[derive(Debug)]
-pub(crate) struct EvictionBudgetAndReadTracker {
+pub(crate) struct EvictionTracker {
     replica: Arc<SharedReplicaState>,
-    reports: Mutex<ReportedBudgetsAndKeyReads>,
+    reports: Mutex<EvictionReports>,
     /// Whether a node recently limited growth: reads then matter even if this node has free memory.
     has_remote_budget: AtomicBool,
     /// Whether other replicas on this node have colder keys.
     is_warm: AtomicBool,
 }
 
+/// What nodes have reported to a leader since it last logged an eviction.
 #[derive(Debug, Default)]
-struct ReportedBudgetsAndKeyReads {
+struct EvictionReports {
     /// The shard's byte budget from each node, and when it was set.
     budgets: BTreeMap<NodeId, (u64, Instant)>,
     /// The term in which they were set.
@@ -59,7 +60,7 @@ struct ReportedBudgetsAndKeyReads {
     reads_logged_at: Option<Instant>,
 }
 
-impl ReportedBudgetsAndKeyReads {
+impl EvictionReports {
     /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would lose all that.
     fn clear_budgets_if_new_term(&mut self, term: LeaderTerm) {
         if mem::replace(&mut self.term, term) != term {
@@ -68,7 +69,7 @@ impl ReportedBudgetsAndKeyReads {
     }
 }
 
-impl EvictionBudgetAndReadTracker {
+impl EvictionTracker {
     pub(crate) fn new(replica: Arc<SharedReplicaState>) -> Self {
         Self { replica, reports: Mutex::default(), has_remote_budget: false.into(), is_warm: false.into() }
     }
@@ -78,7 +79,7 @@ impl EvictionBudgetAndReadTracker {
     }
 
     /// Returns the next entry's eviction data, with as many reads as fit in `reads_bytes`.
-    pub(crate) fn next_entry_eviction(&self, term: LeaderTerm, reads_bytes: usize) -> Option<EvictionLimitsAndReads> {
+    pub(crate) fn next_entry_eviction(&self, term: LeaderTerm, reads_bytes: usize) -> Option<EvictionRequest> {
         let bytes = self.replica.state_bytes();
         let in_force = self.replica.capacity.eviction_limit_if_half_full();
         let has_quotas = self.replica.read_content().state.namespaces().any_has_quota_eviction();
@@ -108,7 +109,7 @@ impl EvictionBudgetAndReadTracker {
             reports.reads_logged_at = Some(now);
         }
         let keys_max = limits::EVICTED_PER_ENTRY_MAX;
-        Some(EvictionLimitsAndReads { policy, bytes_max, keys_max, reads, namespace_reads })
+        Some(EvictionRequest { policy, bytes_max, keys_max, reads, namespace_reads })
     }
 
     pub(crate) fn record_namespace_hit(&self, index: usize, key: &[u8]) {

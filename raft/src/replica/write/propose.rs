@@ -35,16 +35,16 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::LogCommandReply;
-use steadfast_state::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::entry::tag::encode_tagged_entry;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
-use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
+use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::eviction::EvictionBudgetAndReadTracker;
+use super::eviction::EvictionTracker;
 use super::hold::HoldRequest;
 use super::pacer::ProposalPacer;
 use super::tags::{TermTag, tag_commands};
@@ -172,7 +172,7 @@ pub(crate) struct ProposeLoop {
     tick: Arc<Notify>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
-    eviction: Arc<EvictionBudgetAndReadTracker>,
+    eviction: Arc<EvictionTracker>,
     network: ReplicaNetwork,
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
@@ -191,7 +191,7 @@ pub(crate) fn proposal_queue(
     time: Arc<ShardClock>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
-    (eviction, network): (Arc<EvictionBudgetAndReadTracker>, ReplicaNetwork),
+    (eviction, network): (Arc<EvictionTracker>, ReplicaNetwork),
 ) -> (Proposer, ProposeLoop) {
     let (sender, queue) = mpsc::channel(limits::PROPOSALS_INFLIGHT_MAX);
     let (inflight, tick) = (Arc::<InflightProposalBytes>::default(), Arc::new(Notify::new()));
@@ -410,7 +410,7 @@ impl ProposeLoop {
         let Some(effects) = self.run_scripts(entry, leader.as_ref()).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
-        let EntryWithScriptsResolved { pieces, entry, script_replies, overflow } = effects;
+        let ResolvedEntry { pieces, entry, script_replies, overflow } = effects;
         if self.propose_pieces(pieces, stamp, leader.as_ref(), &waiting[0].reservation).await.is_none() {
             return self.fail_batch_as_not_leader(waiting);
         }
@@ -431,7 +431,7 @@ impl ProposeLoop {
         &mut self,
         mut entry: TimestampedLogCommands,
         waiting: Vec<ProposalWaiter>,
-        script_replies: Vec<Option<ScriptResultAndRevision>>,
+        script_replies: Vec<Option<ScriptOutcome>>,
         leader: Option<OpenraftLeaderId>,
     ) {
         // Scripts may have written more than their clients sent.
@@ -556,7 +556,7 @@ impl Drop for ProposeLoop {
 
 /// Returns how many keys or fields a request may give a deadline.
 fn max_ttls_set_by_request(request: &WriteRequest) -> u32 {
-    if let (SingleTxnOrBatchMode::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
+    if let (Atomicity::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
         return 0;
     }
     let count = request.transaction_item_count() + request.calls().map(|call| call.args.len()).sum::<usize>();
@@ -566,7 +566,7 @@ fn max_ttls_set_by_request(request: &WriteRequest) -> u32 {
 /// Sends each command its own reply, or all of them the same error.
 fn send_replies(
     clients: Vec<ProposalReplySender>,
-    script_replies: Vec<Option<ScriptResultAndRevision>>,
+    script_replies: Vec<Option<ScriptOutcome>>,
     proposed_at: Instant,
     result: ClientWriteResult<OpenraftTypeConfig>,
 ) {

@@ -20,7 +20,7 @@ use steadfast_state::entry::call::{RedisReply, ScriptTimeLimit};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::machine::effects::{EntryWithScriptsResolved, ScriptResultAndRevision};
+use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -57,7 +57,7 @@ impl ProposeLoop {
         &self,
         entry: TimestampedLogCommands,
         leader: Option<&OpenraftLeaderId>,
-    ) -> Option<EntryWithScriptsResolved> {
+    ) -> Option<ResolvedEntry> {
         self.wait_until_current(leader?).await?;
         let mut state = self.replica.read_content().state.clone();
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
@@ -136,7 +136,7 @@ impl Shard {
             Ok::<_, io::Error>(state.expand_scripts_into_writes(entry, &mut run).script_replies)
         });
         let replies = trial.await.expect("a panic in a trial is one of its request");
-        Some(time_after_trial(replies.iter().flatten().flat_map(ScriptResultAndRevision::call_replies)))
+        Some(time_after_trial(replies.iter().flatten().flat_map(ScriptOutcome::call_replies)))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Which tagged writes may be proposed, and how their tags get into the entry (decision 3).
 
 use steadfast_codec::types::LeaderTerm;
-use steadfast_codec::{Encode, ValueWithCodec, layout};
+use steadfast_codec::{Encode, Formatted, layout};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::tag::{TaggedCommand, TaggedResult, WriteTag};
-use steadfast_state::machine::effects::ScriptResultAndRevision;
+use steadfast_state::machine::effects::ScriptOutcome;
 
 use crate::replica::outcomes::WriteOutcomes;
 
@@ -30,7 +30,7 @@ impl TermTag {
 pub(super) fn tag_commands(
     commands: &[LogCommand],
     tags: impl Iterator<Item = Option<TermTag>>,
-    script_replies: &[Option<ScriptResultAndRevision>],
+    script_replies: &[Option<ScriptOutcome>],
     room_bytes: &mut usize,
 ) -> Vec<TaggedCommand> {
     let mut tagged = Vec::with_capacity(commands.len());
@@ -54,7 +54,7 @@ pub(super) fn tag_commands(
 
 /// Returns a result as its entry holds it, and reduces `room_bytes` by its size.
 pub(crate) fn precomputed_result(result: &WriteResult, room_bytes: &mut usize) -> TaggedResult {
-    let Some(left) = room_bytes.checked_sub(ValueWithCodec(AnyWriteResult, result).encoded_len()) else {
+    let Some(left) = room_bytes.checked_sub(Formatted(AnyWriteResult, result).encoded_len()) else {
         return TaggedResult::TooLarge;
     };
     *room_bytes = left;

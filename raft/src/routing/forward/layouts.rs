@@ -11,13 +11,13 @@ use steadfast_codec::{
     ByteSink, ByteSource, ConvertingCodec, CustomFieldCodec, Decode, DecodeError, Encode, KeyNameCodec, LIST32,
     MILLIS64, OptionalValueCodec, U16PrefixedBytesCodec, layout, limits,
 };
-use steadfast_state::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
+use steadfast_state::values::collection::{Collection, KeyContent, StoredType, ValueType};
 
 use crate::node::api::{
     FoundKey, FreshnessGuarantee, InflightLimitKind, ReadConsistency, RequestRefusal, ResponseHeader,
     UnknownOutcomeCause,
 };
-use crate::replica::read::scan::{KeyScanRangeAndLimits, ListedKey, ShardScanPage};
+use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 
 /// A key's remaining TTL. Unlike a command's TTL, it is not validated.
 const EXPIRES_IN: OptionalValueCodec<ConvertingCodec<TtlMs, u64>> =
@@ -92,7 +92,7 @@ const CONTENT_COLLECTION: u8 = 2;
 
 layout!(struct ShardScanPage { covered_up_to: OptionalValueCodec(KeyNameCodec), applied, log_time, epoch, keys: LIST32 });
 
-impl Encode for KeyScanRangeAndLimits {
+impl Encode for ScanRequest {
     fn put(&self, out: &mut impl ByteSink) {
         KeyNameCodec.put(&self.from, out);
         KeyNameCodec.put(&self.prefix, out);
@@ -101,13 +101,11 @@ impl Encode for KeyScanRangeAndLimits {
 }
 
 /// Also checks its limits.
-pub(in crate::routing) fn decode_scan_request(
-    input: &mut impl ByteSource,
-) -> Result<KeyScanRangeAndLimits, DecodeError> {
+pub(in crate::routing) fn decode_scan_request(input: &mut impl ByteSource) -> Result<ScanRequest, DecodeError> {
     let (from, prefix) = (KeyNameCodec.get(input)?, KeyNameCodec.get(input)?);
     let (keys_max, bytes_max, flags): (_, _, u8) = input.read()?;
     let db = Database::new(flags >> 1).ok_or(DecodeError::OutOfBounds { what: "database" })?;
-    let scan = KeyScanRangeAndLimits { db, from, prefix, keys_max, bytes_max, with_values: flags & 1 != 0 };
+    let scan = ScanRequest { db, from, prefix, keys_max, bytes_max, with_values: flags & 1 != 0 };
     let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
     if !fits(scan.keys_max, limits::PAGE_KEYS_MAX) || !fits(scan.bytes_max, limits::SCAN_PAGE_BYTES_MAX) {
         return Err(DecodeError::OutOfBounds { what: "bound of a scan" });
@@ -126,7 +124,7 @@ impl Encode for ListedKey {
                 (CONTENT_COLLECTION, collection.encoding(), true).put(out);
                 collection.encode_into(out);
             }
-            (kind, None) => (CONTENT_COLLECTION, ValueTypeAndFieldTtlFlag::without_field_ttls(kind), false).put(out),
+            (kind, None) => (CONTENT_COLLECTION, StoredType::without_field_ttls(kind), false).put(out),
         }
         self.revision.put(out);
         EXPIRES_IN.put(&self.expires_in, out);
@@ -140,7 +138,7 @@ impl Decode for ListedKey {
             CONTENT_OMITTED => (ValueType::String, None),
             CONTENT_VALUE => (ValueType::String, Some(KeyContent::Value(input.read()?))),
             CONTENT_COLLECTION => {
-                let (form, is_there): (ValueTypeAndFieldTtlFlag, bool) = input.read()?;
+                let (form, is_there): (StoredType, bool) = input.read()?;
                 let collection = is_there.then(|| Collection::decode_from(form, input)).transpose()?;
                 (form.kind, collection.map(KeyContent::Collection))
             }

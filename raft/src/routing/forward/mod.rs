@@ -87,15 +87,15 @@ pub(super) mod response_tag {
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {
-    struct RequestWithTimeout<'a, R>(&'a R, Duration);
-    impl<R: ShardRequest> Encode for RequestWithTimeout<'_, R> {
+    struct TimedRequest<'a, R>(&'a R, Duration);
+    impl<R: ShardRequest> Encode for TimedRequest<'_, R> {
         fn put(&self, out: &mut impl ByteSink) {
             (VERSION, HOP).put(out);
             MILLIS32.put(&self.1, out);
             self.0.encode_request(out);
         }
     }
-    RequestWithTimeout(request, left).to_bytes()
+    TimedRequest(request, left).to_bytes()
 }
 
 /// Reads what precedes a request, and returns the time that it has left.

@@ -11,9 +11,7 @@ use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::codec::untyped;
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{
-    BatchExecutionContext, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
-};
+use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
@@ -123,7 +121,7 @@ impl Keys<'_> {
             && ReleaseVersion::V0_3 <= self.node.cluster_release()
             && self.node.commands().can_cross_shards();
         let reports_reads = self.asks_for_script_reads(request);
-        if let SingleTxnOrBatchMode::Batch(options) = &mut request.mode {
+        if let Atomicity::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
             *options = BatchExecutionContext {
                 is_transaction,
@@ -150,7 +148,7 @@ impl Keys<'_> {
             Box::pin(self.publish_script_messages(&mut response.body)).await;
         }
         check_not_refused(&response.body)?;
-        if spans_shards && request.mode == SingleTxnOrBatchMode::Single {
+        if spans_shards && request.mode == Atomicity::Single {
             self.restore_single_shard_response(request, &mut response);
         }
         Ok(response)

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::Keys;
 use super::sequences::SeenSequences;
 use crate::node::api::{FreshnessGuarantee, KeyListPage, ReadConsistency, RequestError, ResponseHeader, ShardResponse};
-use crate::replica::read::scan::{KeyScanRangeAndLimits, ListedKey, ShardScanPage};
+use crate::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 use crate::routing::read::ShardKeyScanRequest;
 
 impl Keys<'_> {
@@ -30,7 +30,7 @@ impl Keys<'_> {
     /// reveals other keys.
     pub async fn list_keys(
         self,
-        scan: KeyScanRangeAndLimits,
+        scan: ScanRequest,
         consistency: ReadConsistency,
         seen: &[ResponseHeader],
         deadline: Instant,
@@ -40,14 +40,14 @@ impl Keys<'_> {
         let last = prefixes.pop().expect("without a prefix the list is refused");
         prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
         for prefix in prefixes {
-            let part = KeyScanRangeAndLimits { prefix, ..scan.clone() };
+            let part = ScanRequest { prefix, ..scan.clone() };
             let mut page = self.fetch_page(part, consistency, seen, deadline).await?;
             page.covered_up_to = page.covered_up_to.or_else(|| page.keys.last().map(|listed| listed.key.clone()));
             if page.covered_up_to.is_some() {
                 return Ok(page);
             }
         }
-        self.fetch_page(KeyScanRangeAndLimits { prefix: last, ..scan }, consistency, seen, deadline).await
+        self.fetch_page(ScanRequest { prefix: last, ..scan }, consistency, seen, deadline).await
     }
 
     /// Whether the caller may read what all keys with `prefix` hold, in `db` or else in all databases.
@@ -91,7 +91,7 @@ impl Keys<'_> {
     pub(crate) async fn scan_shard(
         self,
         shard: ShardId,
-        scan: KeyScanRangeAndLimits,
+        scan: ScanRequest,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<ShardScanPage>, RequestError> {
@@ -103,7 +103,7 @@ impl Keys<'_> {
     /// Returns a page that ends before any sequential key that the listing would otherwise skip.
     async fn fetch_page(
         self,
-        scan: KeyScanRangeAndLimits,
+        scan: ScanRequest,
         consistency: ReadConsistency,
         seen: &[ResponseHeader],
         deadline: Instant,
@@ -116,7 +116,7 @@ impl Keys<'_> {
             let passed = || page.keys.iter().map(|listed| &listed.key).chain(&page.covered_up_to);
             let Some(sequences) = SeenSequences::among(passed().map(|key| &key[..])) else { return Ok(page) };
             let keys_max = u32::try_from(page.keys.len().max(1)).expect("a page is short");
-            let second_look = KeyScanRangeAndLimits { keys_max, with_values: false, ..scan.clone() };
+            let second_look = ScanRequest { keys_max, with_values: false, ..scan.clone() };
             let again = self.fetch_merged_page(second_look, consistency, seen, deadline).await?;
             let end = match again.keys.iter().find(|listed| sequences.has_skipped(&listed.key)) {
                 Some(skipped) => match page.keys.iter().rfind(|listed| listed.key < skipped.key) {
@@ -136,7 +136,7 @@ impl Keys<'_> {
 
     async fn fetch_merged_page(
         self,
-        scan: KeyScanRangeAndLimits,
+        scan: ScanRequest,
         consistency: ReadConsistency,
         seen: &[ResponseHeader],
         deadline: Instant,
@@ -146,10 +146,10 @@ impl Keys<'_> {
         let page_bytes = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
         let share = page_bytes.min(limits::PAGE_BYTES_MAX) / shards.len().max(1);
         let share = share.clamp(1, limits::SCAN_PAGE_BYTES_MAX);
-        let scan = KeyScanRangeAndLimits { bytes_max: u32::try_from(share).expect("a few MiB"), ..scan };
+        let scan = ScanRequest { bytes_max: u32::try_from(share).expect("a few MiB"), ..scan };
         let ask = |shard, keys_max| {
             let consistency = at_least_as_new_as(consistency, seen.iter().find(|it| it.shard == shard));
-            self.scan_shard(shard, KeyScanRangeAndLimits { keys_max, ..scan.clone() }, consistency, deadline)
+            self.scan_shard(shard, ScanRequest { keys_max, ..scan.clone() }, consistency, deadline)
         };
         let likely = keys_per_shard_estimate(scan.keys_max, shards.len());
         let first = try_join_all(shards.into_iter().map(|shard| ask(shard, likely))).await?;

@@ -10,9 +10,7 @@ use steadfast_state::permissions::CommandPermission;
 use tokio::time::{Instant, timeout_at};
 
 use super::Keys;
-use crate::node::api::{
-    ForwardingMode, KeyScanRangeAndLimits, ListedKey, ReadConsistency, RequestError, RequestRefusal,
-};
+use crate::node::api::{ForwardingMode, ListedKey, ReadConsistency, RequestError, RequestRefusal, ScanRequest};
 use crate::node::elapsed_ms;
 use crate::service::Node;
 
@@ -93,7 +91,7 @@ impl KeyWalk {
             };
             // One key more, to resume at: clients often delete the keys that they were given.
             let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
-            let scan = KeyScanRangeAndLimits {
+            let scan = ScanRequest {
                 db: self.db,
                 from: self.from.clone(),
                 prefix: prefix.clone(),

@@ -238,17 +238,17 @@ fn failure_kind(failure: SnapshotReadFailure) -> &'static str {
 fn sealed_sled_snapshot_survives_a_power_cut() {
     for seed in 0..200 {
         let disk = Arc::new(SimDisk::new(seed));
-        let shelf = SnapshotDirectory::open(Arc::<SimDisk>::clone(&disk), Path::new("/")).unwrap();
-        let begun = shelf.create_unpublished_dir(GROUP, position_at(1)).unwrap();
+        let directory = SnapshotDirectory::open(Arc::<SimDisk>::clone(&disk), Path::new("/")).unwrap();
+        let begun = directory.create_unpublished_dir(GROUP, position_at(1)).unwrap();
         disk.create_dir_all(&begun.join("blobs")).unwrap();
         for name in ["conf", "db", "blobs/large"] {
             disk.create(&begun.join(name)).unwrap().write_at(&[7; 5000], 0).unwrap();
         }
         seal::write_checksum_file_and_sync(&*disk, &begun).unwrap();
-        shelf.publish(GROUP, position_at(1)).unwrap();
+        directory.publish(GROUP, position_at(1)).unwrap();
         disk.power_cut();
-        assert_eq!(shelf.list(GROUP).unwrap(), [position_at(1)], "seed {seed}");
-        let copied = seal::copy_verified(&*disk, &shelf.snapshot_path(GROUP, position_at(1)), Path::new("/copy"));
+        assert_eq!(directory.list(GROUP).unwrap(), [position_at(1)], "seed {seed}");
+        let copied = seal::copy_verified(&*disk, &directory.snapshot_path(GROUP, position_at(1)), Path::new("/copy"));
         assert!(copied.is_ok(), "seed {seed}: {copied:?}");
         assert_eq!(disk.open(Path::new("/copy/blobs/large")).unwrap().len_bytes().unwrap(), 5000);
     }

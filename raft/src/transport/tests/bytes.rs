@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use steadfast_codec::types::{BootNumber, LogTime, ReplicaId, ReplicaRole};
 use steadfast_codec::{Decode, Encode};
 
-use super::super::boots::{BootChainLookupResult, BootNumberAndNonce};
+use super::super::boots::{BootChainLookupResult, BootId};
 use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, UNCLAIM};
 use super::super::exchange::{
     ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHazards, NodeHealthReport,
@@ -65,7 +65,7 @@ async fn peer_handshake_hello_matches_golden_bytes() {
 #[tokio::test]
 async fn handshake_refusal_matches_golden_bytes() {
     let refusal = ConnectionRefusal::new(ConnectionRefusalCode::LostLog, "no");
-    let member = Some(ClusterAndNodeId { cluster: ClusterId(9), node: NodeId(2) });
+    let member = Some(MemberId { cluster: ClusterId(9), node: NodeId(2) });
     let message = HandshakeMessage::Refusal(HandshakeRefusalMessage { member, refusal });
     let head = "737465616466737400050200000000000000000000000000000000090000000200000000";
     assert_eq!(to_hex(&message.encode()), [head, "00000005", "0700026e6f"].concat());
@@ -192,7 +192,7 @@ fn sample_replica_reports() -> [ReplicaReport; 2] {
 fn status_exchange_matches_golden_bytes() {
     let exchange = PeerStatusMessage {
         hash: 1,
-        boot: BootNumberAndNonce { boot: BootNumber(2), nonce: 3 },
+        boot: BootId { boot: BootNumber(2), nonce: 3 },
         synced: WalSequence(4),
         wall_ms: 5,
         disk_free_bytes: 10,
@@ -326,11 +326,8 @@ fn boot_chain_lookup_distinguishes_same_other_later_and_forgotten() {
     assert_ne!(boots.chain_hash(), before);
     let (last, hash) = (boots.last_boot(), boots.chain_hash());
     assert_eq!(boots.find_boot(first), BootChainLookupResult::Same);
-    assert_eq!(boots.find_boot(BootNumberAndNonce { nonce: 1, ..first }), BootChainLookupResult::OtherNonce);
-    assert_eq!(
-        boots.find_boot(BootNumberAndNonce { boot: BootNumber(last.boot.0 + 1), nonce: 0 }),
-        BootChainLookupResult::Later
-    );
+    assert_eq!(boots.find_boot(BootId { nonce: 1, ..first }), BootChainLookupResult::OtherNonce);
+    assert_eq!(boots.find_boot(BootId { boot: BootNumber(last.boot.0 + 1), nonce: 0 }), BootChainLookupResult::Later);
     boots.add_boot(5);
     assert_eq!(boots.find_boot(first), BootChainLookupResult::Forgotten);
     assert_eq!(boots.find_boot(last), BootChainLookupResult::Same);

@@ -348,7 +348,7 @@ async fn node_obeys_a_stop_refusal_only_from_the_member_it_dialled() {
             let mut listener = net.listen(&node_address(2)).await.unwrap();
             a.transport.set_peers(&BTreeMap::from([(NodeId(2), node_address(2))]));
             let (mut stream, _) = listener.accept().await.unwrap();
-            let member = Some(ClusterAndNodeId { cluster: ClusterId(cluster), node: NodeId(node) });
+            let member = Some(MemberId { cluster: ClusterId(cluster), node: NodeId(node) });
             let refusing =
                 hello::HandshakeRefusalMessage { member, refusal: test_refusal(ConnectionRefusalCode::LostLog) };
             let mut caller = handshake::HandshakeAcceptor::new(&ClusterToken::default(), &mut stream);

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::boots::BootChain;
 use super::closing::DisconnectReason;
 use super::frame::{GOODBYE, PeerFrameReader, PeerRefusalReason, REFUSED};
-use super::hello::{ClusterAndNodeId, ConnectionPurpose, HandshakeHello, HandshakeMessage};
+use super::hello::{ConnectionPurpose, HandshakeHello, HandshakeMessage, MemberId};
 use super::link::{PeerResponseError, RequestNotSent};
 use super::refusal::ConnectionRefusalCode;
 use super::*;
@@ -58,7 +58,7 @@ impl TestTransportSpec {
         let directory = DirectoryId(u128::from(self.node));
         let mut boots = BootChain::with_first_boot(directory, self.boots[0]);
         self.boots[1..].iter().for_each(|nonce| boots.add_boot(*nonce));
-        let member = ClusterAndNodeId { cluster: ClusterId(self.cluster), node: NodeId(self.node) };
+        let member = MemberId { cluster: ClusterId(self.cluster), node: NodeId(self.node) };
         HandshakeInfo {
             member: (self.cluster != 0).then_some(member),
             directory,

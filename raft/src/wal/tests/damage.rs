@@ -134,7 +134,7 @@ fn wal_recovers_from_an_unsynced_torn_tail() {
 fn wal_of_another_data_directory_is_refused() {
     run_with_paused_time(14, async {
         let disk = small_log().await;
-        let other = WalDirectoryAndIdentity { id: DirectoryId(0xd2), ..test_location(&disk, 2) };
+        let other = WalHome { id: DirectoryId(0xd2), ..test_location(&disk, 2) };
         let refused = open_wal(&other, WalOpenMode::Reopen, SMALL).expect_err("it is not its own");
         assert!(matches!(refused, WalError::Foreign { found: ID, .. }), "{refused}");
         assert!(has_all_entries(&reopen(&disk).expect("nothing was changed")));

@@ -233,7 +233,7 @@ fn wal_writer_thread_writes_to_a_real_disk() {
     for boot in 1..=3 {
         let start = if boot == 1 { WalOpenMode::Create } else { WalOpenMode::Reopen };
         let directory = directory.path().join("log");
-        let place = WalDirectoryAndIdentity { disk: Arc::clone(&disk), directory, id: ID, boot: BootNumber(boot) };
+        let place = WalHome { disk: Arc::clone(&disk), directory, id: ID, boot: BootNumber(boot) };
         let (wal, writer) = open_wal(&place, start, SMALL).expect("it opens");
         let (batches, thread) = (wal.stats().batches, writer.spawn_thread());
         run_with_paused_time(boot, async {

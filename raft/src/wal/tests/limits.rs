@@ -6,7 +6,7 @@ use steadfast_codec::limits;
 use super::*;
 use crate::sys::disk::sim::SimDiskFailureMode;
 use crate::wal::batch::SegmentId;
-use crate::wal::index::{SnapshotCoverage, WalIndex, WalSegmentAndOffset};
+use crate::wal::index::{SnapshotCoverage, WalIndex, WalPosition};
 use crate::wal::record::WalRecord;
 use crate::wal::space::{WalSegmentCountLimits, snapshot_demand};
 
@@ -255,7 +255,7 @@ fn snapshots_are_urgent_well_past_the_replay_bound_or_after_damage() {
         let (mut index, payload) = (WalIndex::default(), sized_entry(1, 0, 1 << 20).payload);
         index.record_snapshot(group_id(1), SnapshotCoverage { next: 0, bytes: 1 << 30 });
         let entries = (0..mebibytes).map(|at| LogEntry { position: log_position(1, at), payload: payload.clone() });
-        let at = WalSegmentAndOffset { segment: SegmentId(1), offset: 0 };
+        let at = WalPosition { segment: SegmentId(1), offset: 0 };
         assert!(index.apply(&WalRecord::Append(group_id(1), entries.collect()), at).is_ok());
         let demand = snapshot_demand(&SMALL, WalSegmentCountLimits::new(&SMALL), &index, (1, retired_through));
         (demand.includes(group_id(1)), demand.is_urgent)

@@ -29,9 +29,9 @@ const ID: DirectoryId = DirectoryId(0xd1);
 /// A log of small segments: sixteen blocks each.
 const SMALL: WalConfig = WalConfig { segment_bytes: 64 << 10, segments_max: 3, memory_bytes_max: 1 << 20 };
 
-fn test_location(disk: &SimDisk, boot: u64) -> WalDirectoryAndIdentity {
+fn test_location(disk: &SimDisk, boot: u64) -> WalHome {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    WalDirectoryAndIdentity { disk, directory: PathBuf::from(LOG), id: ID, boot: BootNumber(boot) }
+    WalHome { disk, directory: PathBuf::from(LOG), id: ID, boot: BootNumber(boot) }
 }
 
 /// A log that is open, and its writer.

@@ -53,7 +53,7 @@ pub mod zset;
 #[cfg(test)]
 mod tests;
 
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use args::{CommandArity, CommandTarget, ReadReply, RedisArgParser, WriteReply};
 use cost::CommandCost;
@@ -549,8 +549,8 @@ pub(crate) fn run_read_calls(
     calls: &[RedisCall],
     keyspace: &Keyspace,
     now: LogTime,
-    mut context: CommandLimitsAndSeed,
-) -> ReadResultsOrExpiry {
+    mut context: CommandContext,
+) -> ReadAttempt {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     let (mut visited, mut built) = (0, 0);
     for call in calls {
@@ -578,7 +578,7 @@ pub(crate) fn run_read_calls(
 
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
 /// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
-pub type ReadResultsOrExpiry = Result<Vec<RedisReply>, LogTime>;
+pub type ReadAttempt = Result<Vec<RedisReply>, LogTime>;
 
 fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> RedisReply {
     let run = || {
@@ -594,7 +594,7 @@ fn run_call(
     call: &RedisCall,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
-    context: CommandLimitsAndSeed,
+    context: CommandContext,
 ) -> RedisReply {
     if !call.is_write() {
         let output = run_read_call(call, &keyspace.read_view(keyspace.now(), context));
@@ -621,7 +621,7 @@ fn write_or_undo_if_reply_too_big(
     call: &RedisCall,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
-    context: CommandLimitsAndSeed,
+    context: CommandContext,
 ) -> RedisReply {
     if limits::VALUE_BYTES_MAX < context.reply_bytes_max {
         // A write's reply is within its budget, or is one value, which it shares with the data. So it is never undone.

@@ -19,7 +19,7 @@ use super::run_read_call;
 use super::string::get::GET;
 use super::zset::score_to_reply;
 use crate::commands::CommandSpec;
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::keyspace::Keyspace;
 use crate::values::collection::Collection;
@@ -93,12 +93,12 @@ impl ReplyPart {
 }
 
 impl PagedReply {
-    /// Runs a read. The error is that of [`super::ReadResultsOrExpiry`].
+    /// Runs a read. The error is that of [`super::ReadAttempt`].
     pub(crate) fn open(
         call: &RedisCall,
         keyspace: &Keyspace,
         now: LogTime,
-        context: CommandLimitsAndSeed,
+        context: CommandContext,
     ) -> Result<Self, LogTime> {
         let deferred = OnceCell::new();
         let view = keyspace.read_view(now, context).deferring_items_to(&deferred);

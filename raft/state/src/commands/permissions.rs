@@ -6,7 +6,7 @@ use super::key::rename::destination_key;
 use super::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use crate::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use crate::entry::session::{ClaimId, LockRequest, SessionOperation};
 use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
@@ -42,7 +42,7 @@ impl UserRights {
     /// a single command is part of the write, and `WATCH` was checked when it read.
     pub fn check_request(&self, request: &WriteRequest) -> Result<(), AccessDenied> {
         let check = |permission, key: &Key| self.check_key(&permission, key);
-        if let SingleTxnOrBatchMode::Transaction { .. } = request.mode {
+        if let Atomicity::Transaction { .. } = request.mode {
             request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }
         if let Some(fence) = &request.modifiers().fence {

@@ -7,13 +7,13 @@ use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot};
 
 use super::run_call;
 use super::string::increment::apply_increment;
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::codec::untyped;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
 use crate::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, UploadStep, WriteRequest,
+    Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, UploadStep, WriteRequest,
 };
 use crate::entry::session::{self, SessionError};
 use crate::failure::{Failure, FailureKind};
@@ -55,7 +55,7 @@ impl WriteRequest {
     /// Whether it is a transaction with keys of several slots, which needs release 0.3.
     pub fn is_transaction_across_slots(&self) -> bool {
         let mut slots = self.keys().map(Slot::for_key_bytes);
-        matches!(self.mode, SingleTxnOrBatchMode::Transaction { .. })
+        matches!(self.mode, Atomicity::Transaction { .. })
             && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
     }
 
@@ -149,12 +149,12 @@ pub(crate) fn execute(
     let succeeded = request.conditions_hold(keyspace);
     let commands = match &request.mode {
         _ if succeeded => &request.commands[..],
-        SingleTxnOrBatchMode::Transaction { otherwise, .. } => &otherwise[..],
-        SingleTxnOrBatchMode::Single => {
+        Atomicity::Transaction { otherwise, .. } => &otherwise[..],
+        Atomicity::Single => {
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
             return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) });
         }
-        SingleTxnOrBatchMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
+        Atomicity::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
     };
     let checkpoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
     let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
@@ -172,12 +172,12 @@ fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<Key> {
 
 fn run_commands(
     commands: &[KeyCommand],
-    mode: &SingleTxnOrBatchMode,
+    mode: &Atomicity,
     succeeded: bool,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
 ) -> WriteResult {
-    let aborts_at_limit = matches!(mode, SingleTxnOrBatchMode::Batch(options) if options.is_transaction);
+    let aborts_at_limit = matches!(mode, Atomicity::Batch(options) if options.is_transaction);
     let may_abort = |command: &KeyCommand| match command {
         KeyCommand::Get(_) | KeyCommand::Increment(_) | KeyCommand::Session(_) => true,
         KeyCommand::Put { .. } | KeyCommand::Delete(_) => false,
@@ -186,7 +186,7 @@ fn run_commands(
     // A command that fails has changed nothing, so only those before the last that may abort are ever undone.
     let undoable = commands.iter().rposition(may_abort).unwrap_or(0);
     let mut start = (0 < undoable).then(|| keyspace.savepoint(changes));
-    let (before, mut context) = (keyspace.revision(), CommandLimitsAndSeed::for_atomicity_mode(mode));
+    let (before, mut context) = (keyspace.revision(), CommandContext::for_atomicity_mode(mode));
     let mut results = SmallVec::with_capacity(commands.len());
     for (index, command) in commands.iter().enumerate() {
         if let Some(start) = start.as_mut().filter(|_| index < undoable && command.is_write()) {
@@ -194,7 +194,7 @@ fn run_commands(
         }
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
             Ok(KeyCommandResult::Output(ref output))
-                if let SingleTxnOrBatchMode::Batch(options) = mode
+                if let Atomicity::Batch(options) = mode
                     && let Some(why) = options.undoing_failure(output, commands.len()) =>
             {
                 options.result(Err(why.clone()))
@@ -213,7 +213,7 @@ fn run_commands(
         }
         return aborted;
     }
-    let changed = matches!(mode, SingleTxnOrBatchMode::Transaction { .. }) && before < keyspace.revision();
+    let changed = matches!(mode, Atomicity::Transaction { .. }) && before < keyspace.revision();
     WriteResult::Executed { succeeded, changed, results }
 }
 
@@ -223,7 +223,7 @@ fn run_command(
     before: Revision,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
-    context: &mut CommandLimitsAndSeed,
+    context: &mut CommandContext,
 ) -> Result<KeyCommandResult, AbortReason> {
     let room = context.reply_bytes_max;
     let mut edit = keyspace.begin_write(changes, *context).share_revision_if_advanced(before);

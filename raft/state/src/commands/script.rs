@@ -28,7 +28,7 @@ use super::cross_shard::keyspace::CrossShardKeyspace;
 use super::key::cursors::ShardScanCursors;
 use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
 use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::access::UserRights;
 use crate::entry::call::{RedisCall, RedisReply, ScriptPublishedMessage, ScriptTimeLimit};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
@@ -203,8 +203,8 @@ pub struct ScriptScratchKeyspace {
     /// Set once a script has asked for keys that the batch can only have if it runs again.
     unmet_need: Option<Failure>,
     /// The context of the next recorded call.
-    context: Option<CommandLimitsAndSeed>,
-    unlogged_context: Option<CommandLimitsAndSeed>,
+    context: Option<CommandContext>,
+    unlogged_context: Option<CommandContext>,
     written: Vec<RedisCall>,
     /// What undoes the innermost [`ScriptScratchKeyspace::run_atomically`], while there is one.
     undo: Option<UndoLog>,
@@ -230,10 +230,10 @@ pub struct ScriptScratchKeyspace {
 impl ScriptScratchKeyspace {
     /// Stages the calls of `batch` on this keyspace.
     pub fn new(keyspace: Keyspace, batch: &BatchExecutionContext) -> Self {
-        let context = CommandLimitsAndSeed::from_batch(batch);
+        let context = CommandContext::from_batch(batch);
         let unlogged_context = context.for_next_call(context.reply_bytes_max);
         // The replies to a script's writes are never sent to a client.
-        let context = CommandLimitsAndSeed { reply_bytes_max: limits::SCRIPT_REPLIES_BYTES_MAX, ..context };
+        let context = CommandContext { reply_bytes_max: limits::SCRIPT_REPLIES_BYTES_MAX, ..context };
         let (context, unlogged_context) = (Some(context), Some(unlogged_context));
         let (rights, is_brief) = (batch.script_rights.clone(), batch.script_time == ScriptTimeLimit::Brief);
         Self { keyspace, context, unlogged_context, rights, is_brief, ..Self::default() }
@@ -552,7 +552,7 @@ impl ScriptScratchKeyspace {
             // A script may read any string whole.
             let reply_bytes_max = aside.reply_bytes_max.max(aside.value_bytes_max + limits::COMMAND_HEADER_BYTES_MAX);
             return match &mut self.shards {
-                Some(shards) => shards.run_call(call, CommandLimitsAndSeed { reply_bytes_max, ..aside }),
+                Some(shards) => shards.run_call(call, CommandContext { reply_bytes_max, ..aside }),
                 None => run_read_call(call, &self.keyspace.read_view(self.now(), aside)),
             };
         }
@@ -579,7 +579,7 @@ impl ScriptScratchKeyspace {
     }
 
     /// Returns the reply, and whether anything changed.
-    fn write_locally(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> (RedisReply, bool) {
+    fn write_locally(&mut self, call: &RedisCall, context: CommandContext) -> (RedisReply, bool) {
         if let Some(undo) = &mut self.undo {
             call.stored_keys().for_each(|key| undo.save(&self.keyspace, &key));
         }

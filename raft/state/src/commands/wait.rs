@@ -19,17 +19,18 @@ pub struct BlockingSpec {
     /// How long at most. `None`: for ever.
     pub timeout: Option<Duration>,
     /// The keys that it waits for; any one suffices.
-    pub keys: Vec<BlockingKeyAndProbe>,
+    pub keys: Vec<AwaitedKey>,
 }
 
+/// A key that a blocking command waits for, and the read that says whether it is ready.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BlockingKeyAndProbe {
+pub struct AwaitedKey {
     pub key: Bytes,
     /// Reports what is available: a count of items that clients consume, or any other non-nil for all clients.
     pub probe: RedisCall,
 }
 
-impl BlockingKeyAndProbe {
+impl AwaitedKey {
     /// Whether something may become available although the key does not change: a pending entry, by being idle.
     pub fn ripens(&self) -> bool {
         self.probe.args.len() == 3
@@ -80,7 +81,7 @@ impl RedisCall {
         let longest = parse_block_timeout(timeout?).ok().filter(|longest| !longest.is_zero());
         let keys = operation.key_args(&self.args);
         let keys = keys.take(if form == BlockingArgLayout::Move { 1 } else { usize::MAX });
-        let awaited = keys.map(|key| BlockingKeyAndProbe::new(self.db, key, length, &[key])).collect();
+        let awaited = keys.map(|key| AwaitedKey::new(self.db, key, length, &[key])).collect();
         Some(BlockingSpec { timeout: longest, keys: awaited })
     }
 
@@ -95,9 +96,9 @@ impl RedisCall {
         }
         let min_idle = places.min_idle.and_then(|at| args.get(at));
         let awaited = keys.iter().zip(ids).map(|(key, id)| match (group, min_idle) {
-            (Some(group), Some(min_idle)) => BlockingKeyAndProbe::new(self.db, key, "XUNREAD", &[key, group, min_idle]),
-            (Some(group), None) => BlockingKeyAndProbe::new(self.db, key, "XUNREAD", &[key, group]),
-            (None, _) => BlockingKeyAndProbe::new(self.db, key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
+            (Some(group), Some(min_idle)) => AwaitedKey::new(self.db, key, "XUNREAD", &[key, group, min_idle]),
+            (Some(group), None) => AwaitedKey::new(self.db, key, "XUNREAD", &[key, group]),
+            (None, _) => AwaitedKey::new(self.db, key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
         });
         let timeout = (0 < timeout).then_some(Duration::from_millis(timeout));
         Some(BlockingSpec { timeout, keys: awaited.collect() })
@@ -110,8 +111,8 @@ impl RedisCall {
         let keys = if is_read { XreadArgPositions::locate(&self.args).keys } else { 0..0 };
         let open = keys.clone().filter(|at| self.args[at + keys.len()] == "$");
         open.map(|at| {
-            let BlockingKeyAndProbe { probe, .. } =
-                BlockingKeyAndProbe::new(self.db, &self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
+            let AwaitedKey { probe, .. } =
+                AwaitedKey::new(self.db, &self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
             (at + keys.len(), probe)
         })
         .collect()
@@ -158,7 +159,7 @@ mod tests {
     #[track_caller]
     fn assert_blocks_on(text: &'static str, keys: &'static str, length: &str, ms: u64, of_b: &'static str) {
         let wait = parse_call(text).blocking_spec().expect("it waits");
-        let of = |key: &'static str| BlockingKeyAndProbe::new(Database::ZERO, &key.into(), length, &[key.as_bytes()]);
+        let of = |key: &'static str| AwaitedKey::new(Database::ZERO, &key.into(), length, &[key.as_bytes()]);
         assert_eq!(wait.keys, keys.split(' ').map(of).collect::<Vec<_>>());
         assert_eq!(wait.timeout, (0 < ms).then_some(Duration::from_millis(ms)));
         assert_eq!(parse_call(text).restrict_to_key(&Bytes::from_static(b"b")), parse_call(of_b));
@@ -180,7 +181,7 @@ mod tests {
     #[test]
     fn blocking_stream_reads_report_the_awaited_ids() {
         let wait = parse_call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $").blocking_spec().expect("it waits");
-        let of = |key: &'static str, count| BlockingKeyAndProbe { key: key.into(), probe: parse_call(count) };
+        let of = |key: &'static str, count| AwaitedKey { key: key.into(), probe: parse_call(count) };
         let (a, b) = ("XREAD COUNT 1 STREAMS a 1-1", "XREAD COUNT 1 STREAMS b $");
         assert_eq!(wait.keys, [of("a", a), of("b", b)]);
         assert_eq!(wait.timeout, Some(Duration::from_millis(20)));

@@ -135,8 +135,9 @@ impl FromStr for EvictionPolicy {
     }
 }
 
+/// A leader's order to evict keys, with the reads that its replicas could not see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EvictionLimitsAndReads {
+pub struct EvictionRequest {
     /// The policy for a full node. Namespaces over their quota evict by their own policies in any case.
     pub policy: EvictionPolicy,
     /// The shard's byte limit after the entry is applied.
@@ -150,14 +151,14 @@ pub struct EvictionLimitsAndReads {
     pub namespace_reads: Vec<(u8, u32)>,
 }
 
-/// Bytes of an [`EvictionLimitsAndReads`] without reads.
+/// Bytes of an [`EvictionRequest`] without reads.
 pub const EVICTION_BYTES: usize = 1 + 8 + 4 + 2;
 /// Bytes of a read of a namespace.
 pub const NAMESPACE_READ_BYTES: usize = 1 + 4;
 
 layout!(enum EvictionPolicy as u8, "policy", Self::ALL);
 
-impl Encode for EvictionLimitsAndReads {
+impl Encode for EvictionRequest {
     fn put(&self, out: &mut impl ByteSink) {
         (self.policy, self.bytes_max, self.keys_max, &self.reads).put(out);
         if !self.namespace_reads.is_empty() {
@@ -166,7 +167,7 @@ impl Encode for EvictionLimitsAndReads {
     }
 }
 
-impl EvictionLimitsAndReads {
+impl EvictionRequest {
     /// Reads one. The entry's version says whether it has reads of namespaces.
     pub(super) fn get(input: &mut impl ByteSource, has_namespaces: bool) -> Result<Self, DecodeError> {
         let (policy, bytes_max, keys_max, reads) = input.read()?;

@@ -9,14 +9,14 @@ use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
     Add {
-        addresses: PeerAndHttpAddresses,
+        addresses: NodeAddresses,
         /// The zone it is in. Empty: none.
         zone: String,
     },
     /// Adds a node that takes over the replicas of `node`, which is then removed.
     Replace {
         node: NodeId,
-        addresses: PeerAndHttpAddresses,
+        addresses: NodeAddresses,
         /// The zone it is in. Empty: none.
         zone: String,
     },
@@ -78,8 +78,9 @@ pub struct PendingShardReplicaChange {
     pub is_rolling_back: bool,
 }
 
+/// Where a node is reached by its peers and by HTTP clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerAndHttpAddresses {
+pub struct NodeAddresses {
     /// By its peers: `host:port`.
     pub peer: String,
     /// By clients: a URL. Empty until the node has announced it.

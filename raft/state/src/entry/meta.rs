@@ -10,7 +10,7 @@ use steadfast_codec::types::{
 use super::access::UserDirectory;
 use super::eviction::EvictionPolicy;
 use super::library::FunctionLibraries;
-use super::membership::{MembershipOperationStep, PeerAndHttpAddresses};
+use super::membership::{MembershipOperationStep, NodeAddresses};
 use super::namespace::NamespaceTable;
 
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
@@ -28,7 +28,7 @@ pub enum MetaCommand {
     /// Records a node's current addresses. Ignored if the node is unknown.
     Announce {
         node: NodeId,
-        addresses: PeerAndHttpAddresses,
+        addresses: NodeAddresses,
     },
     /// Records a node's zone. Ignored if the node is unknown.
     SetZone {
@@ -155,7 +155,7 @@ pub struct SentinelMaster {
 pub struct InitialClusterMap {
     pub cluster: ClusterId,
     /// Its nodes, by ascending id.
-    pub nodes: Vec<(NodeId, PeerAndHttpAddresses)>,
+    pub nodes: Vec<(NodeId, NodeAddresses)>,
     /// Its shards, the meta shard included, by ascending id.
     pub shards: Vec<ShardRecord>,
 }

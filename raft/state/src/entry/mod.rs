@@ -24,7 +24,7 @@ pub mod tag;
 pub mod two_phase;
 pub mod upload;
 
-use self::eviction::EvictionLimitsAndReads;
+use self::eviction::EvictionRequest;
 use self::meta::MetaCommand;
 use self::request::WriteRequest;
 use self::two_phase::TwoPhaseStep;
@@ -36,7 +36,7 @@ pub struct TimestampedLogCommands {
     /// How many expired keys the entry removes at most.
     pub expired_max: u32,
     /// The eviction to run after its commands. Only if every replica supports it.
-    pub eviction: Option<EvictionLimitsAndReads>,
+    pub eviction: Option<EvictionRequest>,
     /// At most [`steadfast_codec::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only advances the
     /// time.
     pub commands: Vec<LogCommand>,

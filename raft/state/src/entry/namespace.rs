@@ -120,7 +120,7 @@ impl NamespaceTable {
 /// A limit of a namespace that a write would have exceeded. The write has changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceViolation {
-    pub limit: QuotaOrValueSizeLimit,
+    pub limit: NamespaceLimit,
     pub bytes_max: u64,
     pub namespace: String,
 }
@@ -128,7 +128,7 @@ pub struct NamespaceViolation {
 /// The limits of a namespace. The numbers are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum QuotaOrValueSizeLimit {
+pub enum NamespaceLimit {
     /// The shard's share of the quota.
     Quota = 0,
     /// The largest value.
@@ -138,8 +138,8 @@ pub enum QuotaOrValueSizeLimit {
 impl From<&NamespaceViolation> for Failure {
     fn from(violation: &NamespaceViolation) -> Self {
         let kind = match violation.limit {
-            QuotaOrValueSizeLimit::Quota => FailureKind::OutOfMemory,
-            QuotaOrValueSizeLimit::ValueSize => FailureKind::Limit,
+            NamespaceLimit::Quota => FailureKind::OutOfMemory,
+            NamespaceLimit::ValueSize => FailureKind::Limit,
         };
         let advice = "the command changed nothing, see `steadfast namespace list`";
         Self::new(kind, format!("{violation}; {advice}"))
@@ -150,10 +150,10 @@ impl fmt::Display for NamespaceViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { limit, bytes_max, namespace } = self;
         match limit {
-            QuotaOrValueSizeLimit::Quota => {
+            NamespaceLimit::Quota => {
                 write!(f, "the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota")
             }
-            QuotaOrValueSizeLimit::ValueSize => {
+            NamespaceLimit::ValueSize => {
                 write!(f, "values in the namespace {namespace} have at most {bytes_max} bytes")
             }
         }
@@ -178,7 +178,7 @@ impl Decode for NamespaceTable {
 
 layout!(struct NamespaceConfig { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
 layout!(struct NamespaceViolation { limit, bytes_max, namespace });
-layout!(enum QuotaOrValueSizeLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
+layout!(enum NamespaceLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
 
 #[cfg(test)]
 mod tests {

@@ -28,7 +28,7 @@ pub struct WriteRequest {
     /// Each sees what those before it did. Most requests have one, which needs no allocation.
     pub commands: SmallVec<[KeyCommand; 1]>,
     /// What a failed condition or command means for the others.
-    pub mode: SingleTxnOrBatchMode,
+    pub mode: Atomicity,
     /// Set if it is a step of the upload of a larger request. It then has no conditions or commands.
     pub upload: Option<Box<(Upload, UploadStep)>>,
     pub modifiers: Option<Box<RequestModifiers>>,
@@ -36,7 +36,7 @@ pub struct WriteRequest {
 
 /// The rules that a request runs by. The constructors of [`WriteRequest`] say which commands each takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SingleTxnOrBatchMode {
+pub enum Atomicity {
     /// One command, with at most one condition on its key.
     Single,
     /// As etcd's `Txn`: all commands take effect, with one revision, or none does. Before 0.3, all keys are in one slot.
@@ -51,7 +51,7 @@ pub enum SingleTxnOrBatchMode {
     Batch(BatchExecutionContext),
 }
 
-impl SingleTxnOrBatchMode {
+impl Atomicity {
     /// The mode of the commit of an uploaded transaction.
     pub(super) const EMPTY_TRANSACTION: Self = Self::Transaction { otherwise: Vec::new(), read_bytes_max: 0 };
 }
@@ -176,7 +176,7 @@ impl WriteRequest {
         otherwise: Vec<KeyCommand>,
         read_bytes_max: u32,
     ) -> Self {
-        let mode = SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max };
+        let mode = Atomicity::Transaction { otherwise, read_bytes_max };
         Self { conditions, commands: then.into(), mode, upload: None, modifiers: None }
     }
 
@@ -191,7 +191,7 @@ impl WriteRequest {
         options: BatchExecutionContext,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
-        Self { conditions, commands, mode: SingleTxnOrBatchMode::Batch(options), upload: None, modifiers: None }
+        Self { conditions, commands, mode: Atomicity::Batch(options), upload: None, modifiers: None }
     }
 
     pub fn modifiers(&self) -> &RequestModifiers {
@@ -201,7 +201,7 @@ impl WriteRequest {
 
     /// Returns its options, if it is a batch.
     pub fn batch_options(&self) -> Option<&BatchExecutionContext> {
-        if let SingleTxnOrBatchMode::Batch(options) = &self.mode { Some(options) } else { None }
+        if let Atomicity::Batch(options) = &self.mode { Some(options) } else { None }
     }
 
     pub fn as_session_command(&self) -> Option<&SessionCommand> {
@@ -215,7 +215,7 @@ impl WriteRequest {
 
     /// Returns the options of a batch for a change.
     pub fn batch_options_mut(&mut self) -> Option<&mut BatchExecutionContext> {
-        if let SingleTxnOrBatchMode::Batch(options) = &mut self.mode { Some(options) } else { None }
+        if let Atomicity::Batch(options) = &mut self.mode { Some(options) } else { None }
     }
 
     /// Returns a batch whose scripts may run this long.
@@ -229,8 +229,8 @@ impl WriteRequest {
     /// Returns the commands that may run, whether or not the conditions hold.
     pub fn all_commands(&self) -> impl Iterator<Item = &KeyCommand> {
         let otherwise = match &self.mode {
-            SingleTxnOrBatchMode::Transaction { otherwise, .. } => &otherwise[..],
-            SingleTxnOrBatchMode::Single | SingleTxnOrBatchMode::Batch(_) => &[],
+            Atomicity::Transaction { otherwise, .. } => &otherwise[..],
+            Atomicity::Single | Atomicity::Batch(_) => &[],
         };
         self.commands.iter().chain(otherwise)
     }
@@ -243,9 +243,9 @@ impl WriteRequest {
     /// Returns its size besides calls, which count by their arguments: a transaction's conditions and commands.
     pub fn transaction_item_count(&self) -> usize {
         match self.mode {
-            SingleTxnOrBatchMode::Single => 1,
-            SingleTxnOrBatchMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
-            SingleTxnOrBatchMode::Batch(_) => 0,
+            Atomicity::Single => 1,
+            Atomicity::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
+            Atomicity::Batch(_) => 0,
         }
     }
 
@@ -260,7 +260,7 @@ impl WriteRequest {
         if let Some(step) = self.upload_step() {
             return !matches!(step, UploadStep::Commit { .. });
         }
-        matches!(self.mode, SingleTxnOrBatchMode::Transaction { .. })
+        matches!(self.mode, Atomicity::Transaction { .. })
             && !self.all_commands().any(KeyCommand::is_write)
             && self.modifiers().idempotency.is_none()
     }
@@ -272,7 +272,7 @@ impl From<KeyCommand> for WriteRequest {
         Self {
             conditions: Vec::new(),
             commands: smallvec![command],
-            mode: SingleTxnOrBatchMode::Single,
+            mode: Atomicity::Single,
             upload: None,
             modifiers: None,
         }

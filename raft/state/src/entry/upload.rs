@@ -11,7 +11,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use steadfast_codec::limits;
 
-use super::request::{SingleTxnOrBatchMode, Upload, UploadPiece, UploadStep, WriteRequest};
+use super::request::{Atomicity, Upload, UploadPiece, UploadStep, WriteRequest};
 
 impl Upload {
     /// Returns the requests that stage an encoded request, in order.
@@ -21,7 +21,7 @@ impl Upload {
             let bytes = encoded.slice(offset..encoded.len().min(offset + limits::PIECE_BYTES));
             let piece =
                 UploadPiece { offset: narrow(offset), total_bytes: narrow(encoded.len()), staged_bytes_max, bytes };
-            self.request(UploadStep::Piece(piece), SingleTxnOrBatchMode::Single)
+            self.request(UploadStep::Piece(piece), Atomicity::Single)
         })
     }
 
@@ -29,17 +29,17 @@ impl Upload {
     /// options that a leader needs for scripts.
     pub fn commit(self, request: &WriteRequest) -> WriteRequest {
         let mode = match &request.mode {
-            SingleTxnOrBatchMode::Transaction { .. } => SingleTxnOrBatchMode::EMPTY_TRANSACTION,
-            SingleTxnOrBatchMode::Single | SingleTxnOrBatchMode::Batch(_) => request.mode.clone(),
+            Atomicity::Transaction { .. } => Atomicity::EMPTY_TRANSACTION,
+            Atomicity::Single | Atomicity::Batch(_) => request.mode.clone(),
         };
         self.request(UploadStep::Commit { has_scripts: request.has_scripts() }, mode)
     }
 
     pub fn discard(self) -> WriteRequest {
-        self.request(UploadStep::Discard, SingleTxnOrBatchMode::Single)
+        self.request(UploadStep::Discard, Atomicity::Single)
     }
 
-    pub(super) fn request(self, step: UploadStep, mode: SingleTxnOrBatchMode) -> WriteRequest {
+    pub(super) fn request(self, step: UploadStep, mode: Atomicity) -> WriteRequest {
         WriteRequest {
             conditions: Vec::new(),
             commands: SmallVec::new(),

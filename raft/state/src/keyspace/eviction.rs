@@ -27,7 +27,7 @@ use super::event::KeyEffect;
 use super::namespaces::EvictableKeyRange;
 use super::{AppliedKeyChanges, Keyspace, accounted_bytes};
 use crate::context::SeededRng;
-use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionLimitsAndReads, EvictionPolicy};
+use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy, EvictionRequest};
 use crate::keyspace::stored::StoredKeyValue;
 
 const SAMPLE_POSITIONS: usize = 8;
@@ -58,11 +58,11 @@ impl Keyspace {
     /// entry.
     pub(crate) fn record_accesses_and_evict(
         &mut self,
-        eviction: &EvictionLimitsAndReads,
+        eviction: &EvictionRequest,
         before: Revision,
         changes: &mut AppliedKeyChanges,
     ) {
-        let EvictionLimitsAndReads { policy, bytes_max, keys_max, .. } = *eviction;
+        let EvictionRequest { policy, bytes_max, keys_max, .. } = *eviction;
         if let Some(order) = policy.order().filter(|_| policy.needs_access_stats()) {
             let reads = eviction.reads.iter().copied();
             let (uses, keys) = self.access_stats_mut(None);

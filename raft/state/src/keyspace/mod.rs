@@ -27,7 +27,7 @@ use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, T
 use self::stored::{CollectionDowncast, FromStoredValue, StoredCollection, StoredKeyValue, StoredString};
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
 use self::usage::KeyTotals;
-use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededRng};
+use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::entry::session::SessionId;
 use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
@@ -356,13 +356,13 @@ impl Keyspace {
     pub fn begin_write<'a>(
         &'a mut self,
         changes: &'a mut AppliedKeyChanges,
-        context: CommandLimitsAndSeed,
+        context: CommandContext,
     ) -> KeyspaceWriteView<'a> {
         KeyspaceWriteView { keyspace: self, changes, changed: false, context, operation: "" }
     }
 
     /// Returns what a read sees at `now`, the leader's time, which may be ahead of the log's.
-    pub(crate) fn read_view(&self, now: LogTime, context: CommandLimitsAndSeed) -> KeyspaceReadView<'_> {
+    pub(crate) fn read_view(&self, now: LogTime, context: CommandContext) -> KeyspaceReadView<'_> {
         KeyspaceReadView {
             keyspace: self,
             now: now.max(self.now),
@@ -480,7 +480,7 @@ pub struct KeyspaceWriteView<'a> {
     keyspace: &'a mut Keyspace,
     changes: &'a mut AppliedKeyChanges,
     changed: bool,
-    context: CommandLimitsAndSeed,
+    context: CommandContext,
     operation: &'static str,
 }
 
@@ -682,7 +682,7 @@ pub struct KeyspaceReadView<'a> {
     now: LogTime,
     latest_overdue_deadline_seen: Cell<Option<LogTime>>,
     visited: Cell<usize>,
-    context: CommandLimitsAndSeed,
+    context: CommandContext,
     /// Takes the items of the reply, if that is [paged](crate::commands::paged).
     deferred: Option<&'a OnceCell<ItemRange>>,
 }

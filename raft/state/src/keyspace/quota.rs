@@ -10,7 +10,7 @@ use steadfast_codec::types::Key;
 
 use super::undo::Savepoint;
 use super::{AppliedKeyChanges, Keyspace};
-use crate::entry::namespace::{NamespaceViolation, QuotaOrValueSizeLimit};
+use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::KeyTotals;
 
@@ -72,7 +72,7 @@ impl Keyspace {
             if let Some(bytes_max) = settings.list()[index].value_bytes_max
                 && bytes_max.max(value_bytes(before)) < value_bytes(after)
             {
-                return Some(violation(index, QuotaOrValueSizeLimit::ValueSize, bytes_max));
+                return Some(violation(index, NamespaceLimit::ValueSize, bytes_max));
             }
             let delta = deltas.entry(index).or_default();
             delta.removed = delta.removed + before.map(KeyTotals::for_key).unwrap_or_default();
@@ -85,7 +85,7 @@ impl Keyspace {
             let pinned = |usage: KeyTotals| usage.bytes - usage.in_scope(scope).bytes;
             let grows = removed.bytes < written.bytes || pinned(removed) < pinned(written);
             let exceeds = grows && quota < pinned(usage - written) + written.bytes;
-            exceeds.then(|| violation(index, QuotaOrValueSizeLimit::Quota, quota))
+            exceeds.then(|| violation(index, NamespaceLimit::Quota, quota))
         })
     }
 }

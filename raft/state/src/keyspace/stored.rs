@@ -9,7 +9,7 @@ use steadfast_codec::types::{Database, Key, LogTime, Revision, Value, ValueMetad
 
 use crate::entry::session::SessionId;
 use crate::values::bloom::Bloom;
-use crate::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
+use crate::values::collection::{Collection, KeyContent, ReportedValue, ValueType};
 use crate::values::hash::Hash;
 use crate::values::list::List;
 use crate::values::sequence::prefetch_bytes;
@@ -208,10 +208,10 @@ impl StoredKeyValue {
         }
     }
 
-    pub fn value_or_type(&self) -> ValueOrType {
+    pub fn value_or_type(&self) -> ReportedValue {
         match self {
-            Self::String(plain) => ValueOrType::Value(plain.value()),
-            Self::Collection(_) => ValueOrType::Collection(self.kind()),
+            Self::String(plain) => ReportedValue::Value(plain.value()),
+            Self::Collection(_) => ReportedValue::Collection(self.kind()),
         }
     }
 

@@ -22,7 +22,7 @@
 //!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
 //!   value     of a string as in entries; of a collection items u64 | item ...
 //!
-//!   slots, option, key: as in entries; type: see [`ValueTypeAndFieldTtlFlag`]; item: see [`Collection::encode_item`]
+//!   slots, option, key: as in entries; type: see [`StoredType`]; item: see [`Collection::encode_item`]
 //!   meta: the cluster's map
 //! ```
 //!
@@ -60,7 +60,7 @@ use crate::keyspace::removals::RemovedKeyTable;
 use crate::keyspace::sketch::{FrequencySketch, SketchPage};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{Keyspace, tree};
-use crate::values::collection::{Collection, ValueType, ValueTypeAndFieldTtlFlag};
+use crate::values::collection::{Collection, StoredType, ValueType};
 use crate::values::sequence;
 
 const CONTENT_VERSION: u8 = 10;
@@ -218,7 +218,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEnco
             Key::encode_sort_key(stored.sort_key(), &mut self.buffer);
             if CONTENT_VERSION_TYPED <= self.version {
                 let form = stored.as_collection().map(Collection::encoding);
-                form.unwrap_or(ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String)).put(&mut self.buffer);
+                form.unwrap_or(StoredType::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             match stored {
                 StoredKeyValue::String(plain) => {
@@ -291,7 +291,7 @@ impl AccessStatsLeftToLoad {
 #[derive(Debug)]
 struct PartialCollection {
     head: SnapshotKeyHeader,
-    form: ValueTypeAndFieldTtlFlag,
+    form: StoredType,
     collection: Collection,
     left: u64,
 }
@@ -425,8 +425,8 @@ impl SnapshotStateLoader {
                 self.without_keys.get_or_insert_with(|| self.state.clone());
                 let head = SnapshotKeyHeader::decode(&mut input, self.version)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
-                let string = ValueTypeAndFieldTtlFlag::without_field_ttls(ValueType::String);
-                let form = if is_typed { ValueTypeAndFieldTtlFlag::get(&mut input)? } else { string };
+                let string = StoredType::without_field_ttls(ValueType::String);
+                let form = if is_typed { StoredType::get(&mut input)? } else { string };
                 match Collection::new(form.kind) {
                     None => {
                         let value = input.read()?;

@@ -4,9 +4,9 @@ use steadfast_codec::{Encode, limits};
 
 use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, SingleTxnOrBatchMode, UploadStep, WriteRequest};
+use crate::entry::request::{Atomicity, KeyCommand, UploadStep, WriteRequest};
 use crate::entry::two_phase::TwoPhaseStep;
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
@@ -53,9 +53,9 @@ impl ShardStateMachine {
 
     pub fn measure_growth_by_dry_run(&self, command: &LogCommand) -> MemoryGrowth {
         let adds_nothing = |request: &WriteRequest| match (&request.mode, &request.commands[..]) {
-            (SingleTxnOrBatchMode::Single, [KeyCommand::Delete(_)]) => true,
+            (Atomicity::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
-            (SingleTxnOrBatchMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
+            (Atomicity::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
             _ => request.is_read_only(),
         };
         if command.as_write_request().is_none_or(adds_nothing) {
@@ -95,8 +95,7 @@ impl ShardStateMachine {
             .unwrap_or(0);
         // Data moved between keys is not in the arguments, and neither is padding.
         let moves = batch.calls().filter(|call| 1 < call.keys().count()).count();
-        let moved =
-            moves as u64 * largest.min(CommandLimitsAndSeed::for_atomicity_mode(&batch.mode).value_bytes_max as u64);
+        let moved = moves as u64 * largest.min(CommandContext::for_atomicity_mode(&batch.mode).value_bytes_max as u64);
         let padded = batch.calls().map(RedisCall::padded_bytes_max).max().unwrap_or(0);
         stored_bytes_max(batch).saturating_add(largest + moved + padded).max(STRING_KEY_BYTES_MAX)
     }

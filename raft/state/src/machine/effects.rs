@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
-//! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptResultAndRevision::substitute_result_in`] verifies
+//! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptOutcome::substitute_result_in`] verifies
 //! it.
 
 use std::sync::Arc;
@@ -30,26 +30,28 @@ use crate::entry::session::SessionError;
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
 use crate::keyspace::AppliedKeyChanges;
 
+/// A log entry whose scripts have been replaced by their writes.
 #[derive(Debug)]
-pub struct EntryWithScriptsResolved {
+pub struct ResolvedEntry {
     /// The upload of a script's writes that exceed an entry. Each piece goes into the log before `entry`, with its
     /// stamp, and with nothing that changes a key.
     pub pieces: Vec<WriteRequest>,
     /// The entry as it goes into the log.
     pub entry: TimestampedLogCommands,
     /// For each command that had scripts, the reply to its client.
-    pub script_replies: Vec<Option<ScriptResultAndRevision>>,
+    pub script_replies: Vec<Option<ScriptOutcome>>,
     /// The trailing commands that did not fit in the entry. The first always fits.
     pub overflow: Vec<LogCommand>,
 }
 
+/// A script's reply, and the revision of the state that it ran on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScriptResultAndRevision {
+pub struct ScriptOutcome {
     result: LogCommandResult,
     applied: Revision,
 }
 
-impl ScriptResultAndRevision {
+impl ScriptOutcome {
     pub fn write_result(&self) -> Option<&WriteResult> {
         if let LogCommandResult::Write(result) = &self.result { Some(result) } else { None }
     }
@@ -85,7 +87,7 @@ impl ShardStateMachine {
         &mut self,
         entry: TimestampedLogCommands,
         run: &mut ScriptRunnerFn<'_>,
-    ) -> EntryWithScriptsResolved {
+    ) -> ResolvedEntry {
         self.prefetch(&entry);
         let TimestampedLogCommands { stamp, expired_max, eviction, commands } = entry;
         let mut changes = AppliedKeyChanges::default();
@@ -105,7 +107,7 @@ impl ShardStateMachine {
                 scripts -= 1;
                 let (calls, result) = self.run_script_batch_into_writes(batch, options, run);
                 instead = Some(LogCommand::Write(upload_if_large(calls, batch, &mut its_pieces)));
-                reply = Some(ScriptResultAndRevision { result, applied: self.revision() });
+                reply = Some(ScriptOutcome { result, applied: self.revision() });
             } else if 0 < scripts {
                 // Later commands see its effects.
                 self.apply_command(&command, &mut changes);
@@ -114,7 +116,7 @@ impl ShardStateMachine {
             // An upload ends the entry, so that only one is in memory.
             if (limits::ENTRY_BYTES_MAX < bytes || !pieces.is_empty()) && !done.is_empty() {
                 let overflow = [command].into_iter().chain(commands).collect();
-                return EntryWithScriptsResolved {
+                return ResolvedEntry {
                     pieces,
                     entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
                     script_replies,
@@ -125,7 +127,7 @@ impl ShardStateMachine {
             done.push(instead.unwrap_or(command));
             script_replies.push(reply);
         }
-        EntryWithScriptsResolved {
+        ResolvedEntry {
             pieces,
             entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
             script_replies,

@@ -32,8 +32,8 @@ use self::two_phase::TwoPhaseState;
 use self::uploads::StagedUploads;
 use crate::commands::cross_shard::workspace::Workspace;
 use crate::commands::paged::PagedReply;
-use crate::commands::{self, ReadResultsOrExpiry};
-use crate::context::CommandLimitsAndSeed;
+use crate::commands::{self, ReadAttempt};
+use crate::context::CommandContext;
 use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
@@ -156,8 +156,8 @@ impl ShardStateMachine {
         &self,
         calls: &[RedisCall],
         now: LogTime,
-        context: CommandLimitsAndSeed,
-    ) -> Result<ReadResultsOrExpiry, SlotUnavailable> {
+        context: CommandContext,
+    ) -> Result<ReadAttempt, SlotUnavailable> {
         calls.iter().try_for_each(|call| self.check_call_available(call))?;
         Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }
@@ -173,12 +173,12 @@ impl ShardStateMachine {
         Ok(self.sessions().answer(query, now))
     }
 
-    /// Runs a read whose reply is taken a page at a time. The inner error is that of [`ReadResultsOrExpiry`].
+    /// Runs a read whose reply is taken a page at a time. The inner error is that of [`ReadAttempt`].
     pub fn open_reply(
         &self,
         call: &RedisCall,
         now: LogTime,
-        context: CommandLimitsAndSeed,
+        context: CommandContext,
     ) -> Result<Result<PagedReply, LogTime>, SlotUnavailable> {
         self.check_call_available(call)?;
         Ok(PagedReply::open(call, &self.keyspace, now, context))

@@ -54,7 +54,7 @@ pub enum KeyContent {
 
 /// A value as reported to a reader: a string's bytes, or else only its type.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ValueOrType {
+pub enum ReportedValue {
     Value(Value),
     Collection(ValueType),
 }
@@ -93,12 +93,12 @@ impl ValueType {
 /// A value's stored form: its type, and whether hash fields carry expiry times. Without expiring fields, the format
 /// from before field expiry is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ValueTypeAndFieldTtlFlag {
+pub struct StoredType {
     pub kind: ValueType,
     has_field_ttls: bool,
 }
 
-impl ValueTypeAndFieldTtlFlag {
+impl StoredType {
     /// Returns the form of a type whose items do not expire, or are not written.
     pub fn without_field_ttls(kind: ValueType) -> Self {
         Self { kind, has_field_ttls: false }
@@ -106,15 +106,15 @@ impl ValueTypeAndFieldTtlFlag {
 }
 
 layout!(enum ValueType as u8, "type of a value", Self::ALL);
-layout!(enum ValueOrType, "value" { 1 => Value(value), 2 => Collection(kind) });
+layout!(enum ReportedValue, "value" { 1 => Value(value), 2 => Collection(kind) });
 
-impl Encode for ValueTypeAndFieldTtlFlag {
+impl Encode for StoredType {
     fn put(&self, out: &mut impl ByteSink) {
         (self.kind as u8 | if self.has_field_ttls { HAS_FIELD_TTLS } else { 0 }).put(out);
     }
 }
 
-impl Decode for ValueTypeAndFieldTtlFlag {
+impl Decode for StoredType {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let tag: u8 = input.read()?;
         let kind = ValueType::from_bytes(&[tag & !HAS_FIELD_TTLS][..])?;
@@ -151,8 +151,8 @@ impl Collection {
         }
     }
 
-    pub fn encoding(&self) -> ValueTypeAndFieldTtlFlag {
-        ValueTypeAndFieldTtlFlag { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some() }
+    pub fn encoding(&self) -> StoredType {
+        StoredType { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some() }
     }
 
     fn as_hash(&self) -> Option<&Hash> {
@@ -275,7 +275,7 @@ impl Collection {
     }
 
     /// Decodes what [`Collection::encode_into`] appended.
-    pub fn decode_from(form: ValueTypeAndFieldTtlFlag, input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+    pub fn decode_from(form: StoredType, input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let collection = Self::new(form.kind);
         let mut collection = collection.ok_or(DecodeError::OutOfBounds { what: "type" })?;
         for _ in 0..input.read::<u32>()? {
@@ -288,7 +288,7 @@ impl Collection {
     /// all existing items, as it must.
     pub(crate) fn decode_item_and_check_order(
         &mut self,
-        form: ValueTypeAndFieldTtlFlag,
+        form: StoredType,
         input: &mut impl ByteSource,
     ) -> Result<bool, DecodeError> {
         let behind = |at: usize, len: usize| at + 1 == len;

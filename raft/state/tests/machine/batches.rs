@@ -6,9 +6,7 @@ use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{DEPTH_MAX, RedisCall, RedisReply};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{
-    BatchExecutionContext, Condition, Predicate, SingleTxnOrBatchMode, WriteRequest,
-};
+use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, Condition, Predicate, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 
@@ -61,7 +59,7 @@ fn batch_and_reply_encodings_are_stable() {
     ];
     let ran = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
     for result in [WriteResult::ConditionFailed { current: None }, ran] {
-        check_round_trip(&result, &SingleTxnOrBatchMode::Batch(BatchExecutionContext::default()));
+        check_round_trip(&result, &Atomicity::Batch(BatchExecutionContext::default()));
     }
     let deep = (0..=DEPTH_MAX).fold(RedisReply::Nil, |inner, _| RedisReply::List(vec![inner]));
     let mut out = BytesMut::new();

@@ -9,8 +9,8 @@ use steadfast_codec::types::{
 use steadfast_codec::{DecodeError, Encode};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
-use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, SentinelMaster, ShardRecord};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -74,7 +74,7 @@ fn small_snapshot_with(keys: &str, parts: &[&str]) -> Bytes {
 
 fn state_with_cluster_map() -> ShardStateMachine {
     let group = GroupId::first_attempt(ShardId(0));
-    let addresses = PeerAndHttpAddresses { peer: "a".into(), http: "b".into() };
+    let addresses = NodeAddresses { peer: "a".into(), http: "b".into() };
     let replicas = vec![ReplicaId::new(NodeId(1), 1)];
     let phase = GroupCreationPhase::Creating;
     let shards = vec![ShardRecord { group, phase, replicas, slots: vec![], epoch: SlotMapEpoch(1) }];
@@ -123,7 +123,7 @@ fn snapshot_v3_with_a_cluster_map_matches_golden_bytes() {
         let (at, decision) = (SlotMapEpoch(at), Box::new(decision));
         log_entry(17, vec![LogCommand::Meta(MetaCommand::Decide { at, decision })])
     };
-    let addresses = PeerAndHttpAddresses { peer: "c".into(), http: String::new() };
+    let addresses = NodeAddresses { peer: "c".into(), http: String::new() };
     let request = MembershipRequest::Add { addresses, zone: "z".into() };
     state.apply(&decide(2, MembershipOperationStep::Begin { request, requested_by: "me".into(), history_max: 4 }));
     state.apply(&log_entry(17, vec![LogCommand::Meta(MetaCommand::Joined { node: NodeId(2) })]));
@@ -233,8 +233,7 @@ fn snapshot_v5_has_access_stats() {
     let mut state = small_state();
     let reads = vec![key_hash(b"ab")];
     let policy = EvictionPolicy::AllKeysLfu;
-    let eviction =
-        Some(EvictionLimitsAndReads { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
+    let eviction = Some(EvictionRequest { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
     state.apply(&TimestampedLogCommands { eviction, ..log_entry(1, vec![]) });
     let (release, policy, keys) = ("0000 0001", "00", "0000000000000002");
     let uses = "00000000 0000000000000001 00000001";

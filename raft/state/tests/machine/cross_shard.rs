@@ -17,9 +17,9 @@ use steadfast_state::commands::cross_shard::workspace::Workspace;
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::commands::validate_call;
-use steadfast_state::context::CommandLimitsAndSeed;
+use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
@@ -342,7 +342,7 @@ fn on_one_shard_no_call_reaches_a_locked_key_that_it_does_not_name() {
         assert!(result.was_undone_by(FailureKind::Locked) && state == before, "{command}: {result:?}");
     }
     assert_eq!(lead(&mut before.clone(), commands("SORT list ALPHA GET * STORE copy")), LogCommandResult::Locked);
-    let (sort, limits) = ([call_for_key("SORT_RO list ALPHA GET *", "")], CommandLimitsAndSeed::with_default_limits(0));
+    let (sort, limits) = ([call_for_key("SORT_RO list ALPHA GET *", "")], CommandContext::with_default_limits(0));
     assert_eq!(before.run_reads(&sort, before.now(), limits), Err(SlotUnavailable::Locked));
     assert!(lead(&mut before.clone(), script("INCR other")).is_accepted(), "other keys are served");
 }
@@ -393,7 +393,7 @@ fn locked_keys_neither_expire_nor_are_evicted() {
         cluster.prepare_all(&[commands("INCR a|PERSIST a|HPERSIST b FIELDS 1 f")]);
         cluster.now.0 += 100;
         let (reads, namespace_reads) = Default::default();
-        let eviction = Some(EvictionLimitsAndReads { policy, bytes_max: 0, keys_max: 9, reads, namespace_reads });
+        let eviction = Some(EvictionRequest { policy, bytes_max: 0, keys_max: 9, reads, namespace_reads });
         let tick = TimestampedLogCommands { stamp: cluster.now, expired_max: 9, eviction, commands: Vec::new() };
         let outcomes: Vec<_> = cluster.shards.values_mut().map(|state| state.apply(&tick)).collect();
         assert_eq!(events(&outcomes).into_keys().collect::<Vec<_>>(), [key("e")]);
@@ -408,7 +408,7 @@ fn the_entry_that_applies_a_part_does_not_evict_it() {
     cluster.commit("SET e 1");
     cluster.prepare_all(&[commands("SET a 1")]);
     let (policy, (reads, namespace_reads)) = (EvictionPolicy::AllKeysLru, Default::default());
-    let eviction = Some(EvictionLimitsAndReads { policy, bytes_max: 0, keys_max: 9, reads, namespace_reads });
+    let eviction = Some(EvictionRequest { policy, bytes_max: 0, keys_max: 9, reads, namespace_reads });
     let finish = LogCommand::TwoPhase(TwoPhaseStep::Finish { id: cluster.id(), is_committed: true });
     let state = cluster.shards.get_mut(&SHARDS[2]).expect("it is one of them");
     state.apply(&TimestampedLogCommands { eviction, ..entry(cluster.now, finish) });

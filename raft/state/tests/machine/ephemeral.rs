@@ -2,7 +2,7 @@
 
 use steadfast_codec::types::{LogTime, ReleaseVersion, TtlMs};
 use steadfast_state::entry::call::RedisReply;
-use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::modifiers::{KeyOwner, RequestModifiers};
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
@@ -18,11 +18,7 @@ use crate::operations::{call_for_key, snapshot_round_trip};
 
 impl Cluster {
     /// Applies an entry on every shard, and returns the results of its commands.
-    fn log_everywhere(
-        &mut self,
-        commands: &[LogCommand],
-        eviction: Option<EvictionLimitsAndReads>,
-    ) -> Vec<LogCommandResult> {
+    fn log_everywhere(&mut self, commands: &[LogCommand], eviction: Option<EvictionRequest>) -> Vec<LogCommandResult> {
         let entry = TimestampedLogCommands { stamp: self.now, expired_max: 100, eviction, commands: commands.to_vec() };
         self.shards.values_mut().flat_map(|state| state.apply(&entry).replies).map(|reply| reply.result).collect()
     }
@@ -88,7 +84,7 @@ impl Cluster {
 
     fn evict_all(&mut self, policy: EvictionPolicy) {
         let (reads, namespace_reads) = Default::default();
-        let eviction = EvictionLimitsAndReads { policy, bytes_max: 0, keys_max: 1_000, reads, namespace_reads };
+        let eviction = EvictionRequest { policy, bytes_max: 0, keys_max: 1_000, reads, namespace_reads };
         self.log_everywhere(&[], Some(eviction));
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::types::{Key, LogTime, Value};
-use steadfast_state::context::CommandLimitsAndSeed;
+use steadfast_state::context::CommandContext;
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use steadfast_state::keyspace::{AppliedKeyChanges, Keyspace};
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
@@ -34,18 +34,18 @@ fn key_events_omit_rollbacks_and_report_expiry_of_overwritten_keys() {
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let value = Value::try_from(bytes::Bytes::new()).unwrap();
     let (mut keyspace, mut changes) = (Keyspace::default(), AppliedKeyChanges::default());
-    keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0)).put_and_report_if_existed(
+    keyspace.begin_write(&mut changes, CommandContext::with_default_limits(0)).put_and_report_if_existed(
         &key,
         &value,
         Some(LogTime(5)),
     );
     let mut start = keyspace.savepoint(&changes);
     start.undo.save(&keyspace, &key);
-    assert!(keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0)).remove(&key));
+    assert!(keyspace.begin_write(&mut changes, CommandContext::with_default_limits(0)).remove(&key));
     keyspace.roll_back_to(start, &mut changes);
     keyspace.advance_time_and_expire_keys(LogTime(9), 0, &mut changes);
     keyspace
-        .begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0))
+        .begin_write(&mut changes, CommandContext::with_default_limits(0))
         .put_and_report_if_existed(&key, &value, None);
     let created = |new_deadline| KeyEffect::Put { created: true, new_deadline };
     let effects: Vec<_> = changes.events.iter().map(|event| event.effect).collect();

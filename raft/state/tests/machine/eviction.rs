@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::eviction::{EvictionAlgorithm, EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionAlgorithm, EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
@@ -36,8 +36,7 @@ fn evicting_entry(
     commands: Vec<LogCommand>,
 ) -> TimestampedLogCommands {
     let reads = reads.iter().map(|number| key_hash(key_name(*number).as_bytes())).collect();
-    let eviction =
-        EvictionLimitsAndReads { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads, namespace_reads: vec![] };
+    let eviction = EvictionRequest { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads, namespace_reads: vec![] };
     TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 10, eviction: Some(eviction), commands }
 }
 

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, TtlMs};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
 use steadfast_state::entry::reply::{KeyCommandResult, LogCommandResult, WriteResult};
@@ -44,8 +44,7 @@ fn put_command(name: &str, text: &str) -> LogCommand {
 }
 
 fn entry_on_full_node(policy: EvictionPolicy, bytes_max: u64, commands: Vec<LogCommand>) -> TimestampedLogCommands {
-    let eviction =
-        Some(EvictionLimitsAndReads { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
+    let eviction = Some(EvictionRequest { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
     TimestampedLogCommands { stamp: LogTime(1), expired_max: 10, eviction, commands }
 }
 

@@ -6,14 +6,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use steadfast_codec::types::{Key, LogTime, NodeId, Revision, Slot, SlotMapEpoch, TtlMs, Value};
-use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
-use steadfast_state::entry::membership::PeerAndHttpAddresses;
+use steadfast_state::entry::membership::NodeAddresses;
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::reply::{
     AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult,
 };
-use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest};
+use steadfast_state::entry::request::{Atomicity, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
 use steadfast_state::machine::content::SnapshotStateLoader;
@@ -78,8 +78,7 @@ fn any_evicting_log() -> impl Strategy<Value = Vec<TimestampedLogCommands>> {
     let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
     (any_log(), vec(eviction, 60)).prop_map(|(mut log, evictions)| {
         for (entry, (policy, bytes_max, keys_max, reads)) in log.iter_mut().zip(evictions) {
-            entry.eviction =
-                Some(EvictionLimitsAndReads { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
+            entry.eviction = Some(EvictionRequest { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
         }
         log
     })
@@ -106,7 +105,7 @@ struct ReferenceStateModel {
     owned: Vec<std::ops::RangeInclusive<Slot>>,
     epoch: u64,
     version: u64,
-    nodes: Vec<(NodeId, PeerAndHttpAddresses)>,
+    nodes: Vec<(NodeId, NodeAddresses)>,
     shards: Vec<ShardRecord>,
 }
 
@@ -175,15 +174,15 @@ impl ReferenceStateModel {
     fn apply_write(&mut self, request: &WriteRequest) -> WriteResult {
         let succeeded = request.conditions.iter().all(|condition| self.condition_holds(condition));
         let (steps, read_bytes_max) = match &request.mode {
-            SingleTxnOrBatchMode::Single if succeeded => (&request.commands[..], 0),
-            SingleTxnOrBatchMode::Single => {
+            Atomicity::Single if succeeded => (&request.commands[..], 0),
+            Atomicity::Single => {
                 let current = self.keys.get(first_key(request)).map(|(_, it, _)| Revision(*it));
                 return WriteResult::ConditionFailed { current };
             }
-            SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
+            Atomicity::Transaction { otherwise, read_bytes_max } => {
                 (if succeeded { &request.commands[..] } else { &otherwise[..] }, *read_bytes_max)
             }
-            SingleTxnOrBatchMode::Batch(_) => unreachable!("scripts say what these do"),
+            Atomicity::Batch(_) => unreachable!("scripts say what these do"),
         };
         let (keys, applied) = (self.keys.clone(), self.applied);
         let (mut results, mut found_bytes) = (vec![], 0);
@@ -203,7 +202,7 @@ impl ReferenceStateModel {
         }
         let changed = applied < self.applied;
         self.applied = applied + u64::from(changed);
-        let changed = changed && request.mode != SingleTxnOrBatchMode::Single;
+        let changed = changed && request.mode != Atomicity::Single;
         WriteResult::Executed { succeeded, changed, results: results.into() }
     }
 
@@ -435,7 +434,7 @@ proptest! {
                 let commands = vec![command.clone()];
                 state.apply(&TimestampedLogCommands { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
                 let grown = state.bytes().saturating_sub(before);
-                let single = command.as_write_request().filter(|it| it.mode == SingleTxnOrBatchMode::Single);
+                let single = command.as_write_request().filter(|it| it.mode == Atomicity::Single);
                 let counts = single.is_some_and(|it| matches!(it.commands[0], KeyCommand::Increment(_)));
                 let digits = if counts { 19 } else { 0 };
                 prop_assert!((growth..=growth + digits).contains(&grown), "{growth}, not {grown}");

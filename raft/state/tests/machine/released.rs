@@ -19,9 +19,7 @@ use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, Encode, limits};
 use steadfast_state::commands;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::request::{
-    BatchExecutionContext, Condition, Predicate, SingleTxnOrBatchMode, WriteRequest,
-};
+use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, Condition, Predicate, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 use xxhash_rust::xxh3::xxh3_64;
@@ -38,7 +36,7 @@ fn fixture_path(release: ReleaseVersion) -> PathBuf {
 
 fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
     let mut out = BytesMut::new();
-    let mode = SingleTxnOrBatchMode::Batch(BatchExecutionContext::default());
+    let mode = Atomicity::Batch(BatchExecutionContext::default());
     out.put_len16(applied.replies.len());
     applied.replies.iter().for_each(|reply| out.put_raw(&encode_legacy_reply(reply, &mode)));
     for event in &applied.changes.events {

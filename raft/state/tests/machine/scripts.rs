@@ -41,12 +41,12 @@ use steadfast_state::commands::{self, CommandSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementResult, IncrementTtlPolicy};
 use steadfast_state::entry::membership::{
-    MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange,
+    MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange,
 };
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult};
 use steadfast_state::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
+    Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest,
 };
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
@@ -205,7 +205,7 @@ impl GoldenScriptRunner {
             match self.state.run_reads(
                 &[call],
                 LogTime(now),
-                steadfast_state::context::CommandLimitsAndSeed::with_default_limits(0),
+                steadfast_state::context::CommandContext::with_default_limits(0),
             ) {
                 Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
                 Ok(Err(due)) => format!("due at {due}"),
@@ -288,7 +288,7 @@ fn parse_command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<LogComma
         }),
         "announce" => LogCommand::Meta(MetaCommand::Announce {
             node: NodeId(next("node")?.parse()?),
-            addresses: PeerAndHttpAddresses { peer: next("peer")?.to_owned(), http: next("http")?.to_owned() },
+            addresses: NodeAddresses { peer: next("peer")?.to_owned(), http: next("http")?.to_owned() },
         }),
         other => return Err(format!("unknown command {other}").into()),
     })
@@ -318,7 +318,7 @@ fn parse_decision<'a>(
     args: &mut impl Iterator<Item = &'a str>,
 ) -> Result<MembershipOperationStep, Box<dyn Error>> {
     let mut next = || args.next().ok_or("a word is missing");
-    let addresses = |peer: &str| PeerAndHttpAddresses { peer: peer.to_owned(), http: String::new() };
+    let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
     let request = match what {
         "add" => MembershipRequest::Add { addresses: addresses(next()?), zone: String::new() },
         "replace" => {
@@ -517,7 +517,7 @@ fn format_reply(reply: &LogCommandReply, command: &LogCommand) -> String {
     format!("{result} (applied={applied} now={log_time})\n")
 }
 
-fn format_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> String {
+fn format_result(result: &WriteResult, mode: &Atomicity) -> String {
     let list = |succeeded: &bool| if *succeeded { "then" } else { "else" };
     match (result, mode) {
         (WriteResult::ConditionFailed { current: Some(revision) }, _) => {
@@ -525,13 +525,13 @@ fn format_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> String {
         }
         (WriteResult::ConditionFailed { current: None }, _) => "refused, no such key".into(),
         (WriteResult::Undone(why), _) => format!("undone: {why}"),
-        (WriteResult::Aborted { reason, .. }, SingleTxnOrBatchMode::Single) => {
+        (WriteResult::Aborted { reason, .. }, Atomicity::Single) => {
             format!("not counted: {reason}")
         }
         (WriteResult::Aborted { succeeded, index, reason }, _) => {
             format!("aborted at {}[{index}]: {reason}", list(succeeded))
         }
-        (WriteResult::Executed { succeeded, changed, results }, SingleTxnOrBatchMode::Transaction { .. }) => {
+        (WriteResult::Executed { succeeded, changed, results }, Atomicity::Transaction { .. }) => {
             let changed = if *changed { ", changed" } else { "" };
             let results: Vec<_> = results.iter().map(format_step).collect();
             format!("{}{changed} [{}]", list(succeeded), results.join(", "))
@@ -550,7 +550,7 @@ fn format_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> String {
 fn parse_bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<InitialClusterMap, Box<dyn Error>> {
     let cluster = ClusterId(args.next_pos().ok_or("cluster is missing")?.parse()?);
     let peers = std::iter::from_fn(|| args.next_pos());
-    let addresses = |peer: &str| PeerAndHttpAddresses { peer: peer.to_owned(), http: String::new() };
+    let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
     let nodes: Vec<_> = (1..).map(NodeId).zip(peers.map(addresses)).collect();
     let shards = (0..3).map(|shard| ShardRecord {
         group: GroupId::first_attempt(ShardId(shard)),
@@ -565,7 +565,7 @@ fn parse_bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<InitialClusterMap,
 fn format_cluster_map(meta: &ClusterMap) -> String {
     let mut out = format!("cluster={} version={}\n", meta.cluster().0, meta.version());
     for (node, record) in meta.nodes() {
-        let NodeRecord { addresses: PeerAndHttpAddresses { peer, http }, zone, counter, phase } = record;
+        let NodeRecord { addresses: NodeAddresses { peer, http }, zone, counter, phase } = record;
         write!(out, "{node} peer={peer:?} http={http:?} counter={counter}").expect("a string");
         if (phase, &zone[..]) != (&NodePhase::Active, "") {
             write!(out, " zone={zone:?} {phase:?}").expect("a string");

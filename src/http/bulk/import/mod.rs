@@ -27,7 +27,7 @@ use self::lines::{
     ImportContent, ImportExpiry, ImportItems, ImportLine, ImportLineReader, ImportRecord, bad_line_error,
 };
 use self::store::{ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::json_response;
 use crate::http::{auth, body, list};
@@ -371,7 +371,7 @@ impl ImportJob<'_> {
     fn shutdown_error(&self) -> Box<Problem> {
         let node = self.node.status().cluster().member.map_or_else(NodeId::default, |(_, node)| node);
         let error = RequestError::NotApplied(RequestRefusal::Stopping { node });
-        self.error_with_progress(*request_error_to_problem(&error, ReadOrWrite::Write, &self.node.status().cluster()))
+        self.error_with_progress(*request_error_to_problem(&error, RequestKind::Write, &self.node.status().cluster()))
     }
 }
 

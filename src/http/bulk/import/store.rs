@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::lines::{
     COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportContent, ImportExpiry, ImportItems, ImportRecord, call_on,
 };
-use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -172,7 +172,7 @@ impl ImportWriter<'_> {
 
     fn to_store_error(self, error: &RequestError, is_partial: bool) -> ImportStoreError {
         ImportStoreError {
-            problem: request_error_to_problem(error, ReadOrWrite::Write, &self.node.status().cluster()),
+            problem: request_error_to_problem(error, RequestKind::Write, &self.node.status().cluster()),
             is_partial,
         }
     }

@@ -16,8 +16,9 @@ const PASSWORD_ENV: &str = "MEMCACHED_PASSWORD";
 const LOGIN_ADVICE: &str =
     "--from memcached://USER:PASSWORD@HOST:PORT, or leave out :PASSWORD and set MEMCACHED_PASSWORD";
 
+/// A memcached server to import from, and the login for it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct MemcachedAddressAndCredentials {
+pub(super) struct MemcachedUrl {
     /// Its display name, without credentials.
     pub(super) name: String,
     socket: SourceSocketAddress,
@@ -25,7 +26,7 @@ pub(super) struct MemcachedAddressAndCredentials {
     pub(super) password: Option<String>,
 }
 
-impl MemcachedAddressAndCredentials {
+impl MemcachedUrl {
     pub(super) fn parse(typed: &str) -> Result<Self, CliError> {
         let url = Url::parse(typed).ok().filter(|url| url.fragment().is_none() && url.query().is_none());
         if url.as_ref().is_some_and(|url| matches!(url.scheme(), "memcacheds" | "memcached+tls")) {
@@ -71,7 +72,7 @@ pub(super) struct MemcachedSourceConnection {
 
 impl MemcachedSourceConnection {
     pub(super) fn open(typed: &str) -> Result<Self, CliError> {
-        let address = MemcachedAddressAndCredentials::parse(typed)?;
+        let address = MemcachedUrl::parse(typed)?;
         let failed = |error| server_io_error(&address.name, &error);
         let socket = SourceSocket::open(&address.socket).map_err(failed)?;
         let mut connection =
@@ -91,7 +92,7 @@ impl MemcachedSourceConnection {
         Ok(connection)
     }
 
-    fn log_in(&mut self, address: &MemcachedAddressAndCredentials) -> Result<(), CliError> {
+    fn log_in(&mut self, address: &MemcachedUrl) -> Result<(), CliError> {
         let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
         let Some(password) = password.filter(|_| !address.user.is_empty()) else {
             return Err(CliError::usage(format!("{} requires a user and a password", self.name), LOGIN_ADVICE));

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::{fs, thread};
 
-use super::connection::MemcachedAddressAndCredentials;
+use super::connection::MemcachedUrl;
 use super::server::MemcachedServer;
 use crate::api::bulk::Line;
 use crate::command::error::CliError;
@@ -109,7 +109,7 @@ fn memcached_import_says_why_a_server_cannot_be_read() {
 
 #[test]
 fn memcached_urls_parse_in_common_forms() {
-    let parse = MemcachedAddressAndCredentials::parse;
+    let parse = MemcachedUrl::parse;
     let all = parse("memcached://me:p%2Fw%40@[::1]/").expect("a URL");
     assert_eq!((&*all.name, &*all.user, all.password.as_deref()), ("memcached://[::1]:11211", "me", Some("p/w@")));
     assert_eq!(parse("memcached:///run/m%20s").expect("a URL").name, "memcached:///run/m s");

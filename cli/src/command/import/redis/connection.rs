@@ -6,7 +6,7 @@ use std::io;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
-use steadfast_rdb::TruncatedBytesWithFullLength;
+use steadfast_rdb::StringHead;
 
 use crate::command::error::CliError;
 use crate::command::import::limits::VALUE_BYTES_MAX;
@@ -16,8 +16,9 @@ use crate::command::import::socket::{SourceSocket, SourceSocketAddress};
 pub(super) const STRING_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
 const DEFAULT_PORT: u16 = 6379;
 
+/// A Redis server to import from, and the login for it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct RedisAddressAndCredentials {
+pub(super) struct RedisUrl {
     /// Its display name, without credentials.
     pub(super) name: String,
     socket: SourceSocketAddress,
@@ -26,7 +27,7 @@ pub(super) struct RedisAddressAndCredentials {
     pub(super) database: Option<u64>,
 }
 
-impl RedisAddressAndCredentials {
+impl RedisUrl {
     pub(super) fn parse(typed: &str) -> Result<Self, CliError> {
         let url = if typed.contains("://") { typed.into() } else { format!("redis://{typed}") };
         let url = Url::parse(&url).ok().filter(|url| url.fragment().is_none());
@@ -90,7 +91,7 @@ pub(super) struct RedisSourceConnection {
 /// A reply, or the header of an array.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RedisReplyPart {
-    String(TruncatedBytesWithFullLength),
+    String(StringHead),
     Integer(i64),
     /// An array of this many replies follows.
     Array(u64),
@@ -99,7 +100,7 @@ pub(super) enum RedisReplyPart {
 }
 
 impl RedisSourceConnection {
-    pub(super) fn open(address: &RedisAddressAndCredentials) -> io::Result<Self> {
+    pub(super) fn open(address: &RedisUrl) -> io::Result<Self> {
         Ok(Self { socket: SourceSocket::open(&address.socket)? })
     }
 
@@ -151,8 +152,7 @@ mod tests {
     #[test]
     fn redis_urls_parse_in_common_forms() {
         let read = |typed: &str| {
-            let RedisAddressAndCredentials { name, user, password, database, .. } =
-                RedisAddressAndCredentials::parse(typed).ok()?;
+            let RedisUrl { name, user, password, database, .. } = RedisUrl::parse(typed).ok()?;
             Some((name, user, password, database))
         };
         let of = |name: &str, user: &str, password: Option<&str>, database| {
@@ -165,11 +165,11 @@ mod tests {
         assert_eq!(read("valkey://:p@a?db=0"), of("redis://a:6379/0", "", Some("p"), Some(0)));
         assert_eq!(read("unix:///run/r%20s?db=2"), of("unix:///run/r s?db=2", "", None, Some(2)));
         for bad in ["", "http://a", "redis://", "redis://a/x", "redis://a?x=1", "redis://:s#t@a", "unix://"] {
-            let why = RedisAddressAndCredentials::parse(bad).expect_err(bad).to_text();
+            let why = RedisUrl::parse(bad).expect_err(bad).to_text();
             assert!(why.contains("redis://HOST:PORT"), "{bad}: {why}");
             assert!(!why.contains("s#t"), "{why}");
         }
-        let tls = RedisAddressAndCredentials::parse("rediss://:secret@a").expect_err("no TLS").to_text();
+        let tls = RedisUrl::parse("rediss://:secret@a").expect_err("no TLS").to_text();
         assert!(tls.contains("--rdb dump.rdb") && !tls.contains("secret"), "{tls}");
     }
 }

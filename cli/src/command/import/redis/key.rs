@@ -1,6 +1,6 @@
 //! A key of Redis, and the import lines that it becomes.
 
-use steadfast_rdb::TruncatedBytesWithFullLength;
+use steadfast_rdb::StringHead;
 
 use crate::api::bulk::Line;
 use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
@@ -9,14 +9,14 @@ use crate::output::skipped::SkippedImportKeys;
 
 #[derive(Debug)]
 pub(super) struct ImportedRedisEntry {
-    pub(super) name: TruncatedBytesWithFullLength,
+    pub(super) name: StringHead,
     pub(super) value: RedisValue,
     pub(super) expiry: RedisExpiry,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RedisValue {
-    String(TruncatedBytesWithFullLength),
+    String(StringHead),
     /// Its lines, still without their key.
     Collection {
         lines: Vec<Line>,
@@ -54,12 +54,7 @@ impl ImportedRedisEntry {
     }
 }
 
-fn build_import_lines(
-    db: u8,
-    name: &TruncatedBytesWithFullLength,
-    value: RedisValue,
-    expiry: RedisExpiry,
-) -> Result<Vec<Line>, String> {
+fn build_import_lines(db: u8, name: &StringHead, value: RedisValue, expiry: RedisExpiry) -> Result<Vec<Line>, String> {
     if (LONG_KEY_BYTES_MAX as u64) < name.len {
         return Err(format!("whose name has more than {LONG_KEY_BYTES_MAX} bytes"));
     }

@@ -1,6 +1,6 @@
 //! The function libraries of a Redis source.
 
-use steadfast_rdb::TruncatedBytesWithFullLength;
+use steadfast_rdb::StringHead;
 
 use crate::api::command::Word;
 use crate::api::library::LibraryRequest;
@@ -24,7 +24,7 @@ impl SourceLibraries {
         self.codes.is_empty()
     }
 
-    pub(super) fn add(&mut self, code: TruncatedBytesWithFullLength, skipped: &mut SkippedImportKeys) {
+    pub(super) fn add(&mut self, code: StringHead, skipped: &mut SkippedImportKeys) {
         let bytes = self.bytes + size_of::<Vec<u8>>() + code.head.len();
         if code.is_whole() && bytes <= LIBRARIES_BYTES_MAX {
             self.bytes = bytes;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, BufReader, ErrorKind, Read};
 
 use steadfast_rdb::{
-    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringLimits,
-    RdbStringOrValueEncoding, malformed_collection_error,
+    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringLimits, RdbValueStart,
+    malformed_collection_error,
 };
 
 use super::collection::RdbCollectionConverter;
@@ -80,16 +80,14 @@ impl RdbImportSource {
                 self.skipped.add_other("what modules have attached to keys", &name.head);
             }
             let value = match value {
-                RdbStringOrValueEncoding::String(value) => RedisValue::String(value),
-                RdbStringOrValueEncoding::Collection(encoding) => {
+                RdbValueStart::String(value) => RedisValue::String(value),
+                RdbValueStart::Collection(encoding) => {
                     let mut lines = RdbCollectionConverter::new(encoding.kind);
                     self.file.read_collection(encoding, |item| lines.add(item))?;
                     lines.finish()
                 }
-                RdbStringOrValueEncoding::OtherType(name) => RedisValue::unsupported_type(&name),
-                RdbStringOrValueEncoding::Zipmap => {
-                    RedisValue::Unimportable("in the hash encoding of Redis 2.4".into())
-                }
+                RdbValueStart::OtherType(name) => RedisValue::unsupported_type(&name),
+                RdbValueStart::Zipmap => RedisValue::Unimportable("in the hash encoding of Redis 2.4".into()),
             };
             let expiry = expires_at_ms.map_or(RedisExpiry::Never, RedisExpiry::UnixMs);
             if !self.importing_slots.is_empty() && self.importing_slots.contains(&slot::of(&name.head)) {

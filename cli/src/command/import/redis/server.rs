@@ -8,13 +8,11 @@ use std::io;
 
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
-use steadfast_rdb::TruncatedBytesWithFullLength;
+use steadfast_rdb::StringHead;
 use steadfast_rdb::functions::decode_libraries;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
-use super::connection::{
-    RedisAddressAndCredentials, RedisReplyPart, RedisSourceConnection, STRING_BYTES_MAX, encode_command,
-};
+use super::connection::{RedisReplyPart, RedisSourceConnection, RedisUrl, STRING_BYTES_MAX, encode_command};
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::{LIBRARIES_BYTES_MAX, SourceLibraries};
 use super::rdb::decode_dumped_collection;
@@ -88,7 +86,7 @@ impl RedisScanPosition {
 
 impl RedisServerScanner {
     pub(crate) fn connect(typed: &str) -> Result<Self, CliError> {
-        let address = RedisAddressAndCredentials::parse(typed)?;
+        let address = RedisUrl::parse(typed)?;
         let failed = |error| server_io_error(&address.name, &error);
         let mut connection = RedisSourceConnection::open(&address).map_err(failed)?;
         auth_and_select_database(&mut connection, &address)?;
@@ -273,9 +271,7 @@ impl RedisServerScanner {
             let held = if let RedisReplyPart::String(kind) = kind {
                 match &kind.head[..] {
                     b"none" => continue,
-                    b"string" if STRING_BYTES_MAX < len => {
-                        RedisValue::String(TruncatedBytesWithFullLength { head: Vec::new(), len })
-                    }
+                    b"string" if STRING_BYTES_MAX < len => RedisValue::String(StringHead { head: Vec::new(), len }),
                     b"string" => {
                         self.unread_keys.push_back((key.head, RedisImportFetchMethod::GetRange, len));
                         continue;
@@ -370,10 +366,7 @@ impl RedisServerScanner {
 }
 
 /// Authenticates and selects the database.
-fn auth_and_select_database(
-    connection: &mut RedisSourceConnection,
-    address: &RedisAddressAndCredentials,
-) -> Result<(), CliError> {
+fn auth_and_select_database(connection: &mut RedisSourceConnection, address: &RedisUrl) -> Result<(), CliError> {
     let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
     let mut steps: Vec<Vec<&[u8]>> = Vec::new();
     if let Some(password) = &password {
@@ -402,7 +395,7 @@ fn parse_keyspace_info_line(line: &str) -> Option<(u64, u64)> {
 }
 
 /// Returns a key that will be left out, so that its expiry does not matter.
-fn skipped_key(name: TruncatedBytesWithFullLength, value: RedisValue) -> ImportedRedisEntry {
+fn skipped_key(name: StringHead, value: RedisValue) -> ImportedRedisEntry {
     ImportedRedisEntry { name, value, expiry: RedisExpiry::Never }
 }
 

@@ -112,7 +112,7 @@ impl BalancerModel {
                 if first.0 != term {
                     *first = (term, now);
                 }
-                LeaderTenureAndFollowers { leading_for: now.duration_since(first.1), joint: false, followers }
+                Leadership { leading_for: now.duration_since(first.1), joint: false, followers }
             });
             shards.push(LeaderBalancerShardInput {
                 shard: group.shard,

@@ -24,11 +24,7 @@ fn ready_node() -> LeaderBalancerNodeInput {
 
 /// Node 1 leads a shard that node 2 should lead, and then node 3.
 fn default_view() -> LeaderBalancerInput {
-    let led = LeaderTenureAndFollowers {
-        leading_for: LONG,
-        joint: false,
-        followers: [(NodeId(2), true), (NodeId(3), true)].into(),
-    };
+    let led = Leadership { leading_for: LONG, joint: false, followers: [(NodeId(2), true), (NodeId(3), true)].into() };
     let shard = LeaderBalancerShardInput {
         shard: SHARD,
         preferred: node_ids(&[2, 3, 1]),
@@ -45,7 +41,7 @@ fn default_view() -> LeaderBalancerInput {
     }
 }
 
-fn leader_view_mut(view: &mut LeaderBalancerInput) -> &mut LeaderTenureAndFollowers {
+fn leader_view_mut(view: &mut LeaderBalancerInput) -> &mut Leadership {
     view.shards[0].leader_view.as_mut().expect("it is led here")
 }
 

@@ -19,7 +19,7 @@ use crate::sys::runtime::with_seed;
 use crate::transport::boots::BootChain;
 use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
-use crate::transport::hello::{ClusterAndNodeId, HandshakeInfo};
+use crate::transport::hello::{HandshakeInfo, MemberId};
 use crate::transport::{PeerRequestHandler, TransportCallbacks};
 
 mod snapshots;
@@ -34,7 +34,7 @@ fn node_address(node: u32) -> PeerAddress {
 
 async fn start_transport(fabric: &SimNetwork, node: u32, handle: PeerRequestHandler) -> PeerTransport {
     let present = move || HandshakeInfo {
-        member: Some(ClusterAndNodeId { cluster: ClusterId(1), node: NodeId(node) }),
+        member: Some(MemberId { cluster: ClusterId(1), node: NodeId(node) }),
         directory: DirectoryId(u128::from(node)),
         boots: BootChain::with_first_boot(DirectoryId(u128::from(node)), 1),
         recovered: WalSequence(0),

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
+use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -177,7 +177,7 @@ impl BlockingCall {
     async fn find_ready_key(
         &mut self,
         consistency: ReadConsistency,
-    ) -> Result<Option<(BlockingKeyAndProbe, bool)>, RequestError> {
+    ) -> Result<Option<(AwaitedKey, bool)>, RequestError> {
         let started = Instant::now();
         let mut calls = self.wait.keys.iter().map(|it| it.probe.clone()).collect();
         let deadline = started + self.queues.timeout;

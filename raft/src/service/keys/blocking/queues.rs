@@ -32,7 +32,7 @@ use futures_util::future::join;
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
-use steadfast_state::commands::wait::{BlockingKeyAndProbe, BlockingSpec};
+use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
@@ -80,9 +80,9 @@ struct BlockedClientTable {
     entries: usize,
     /// How many turns there have been.
     turns_given: usize,
-    key_queues: BTreeMap<BlockingKeyAndProbe, KeyQueue>,
+    key_queues: BTreeMap<AwaitedKey, KeyQueue>,
     /// The clients that have a turn, and on which key.
-    turns: BTreeMap<u64, BlockingKeyAndProbe>,
+    turns: BTreeMap<u64, AwaitedKey>,
     /// Clients that are being sent output, or join or leave in steps. Other clients do not wait for those.
     busy: BTreeSet<u64>,
 }
@@ -109,7 +109,7 @@ pub struct QueuePlace {
     /// How many entries the client has reserved: one for each key.
     keys: usize,
     /// The queues that the client has joined.
-    awaited: Vec<BlockingKeyAndProbe>,
+    awaited: Vec<AwaitedKey>,
     wakeup: Arc<Notify>,
 }
 
@@ -125,7 +125,7 @@ impl BlockedClientQueues {
         self.state.lock().clients
     }
 
-    pub(super) fn is_awaited(&self, awaited: &BlockingKeyAndProbe) -> bool {
+    pub(super) fn is_awaited(&self, awaited: &AwaitedKey) -> bool {
         self.state.lock().key_queues.contains_key(awaited)
     }
 
@@ -146,7 +146,7 @@ impl BlockedClientQueues {
     }
 
     /// Gives turns to the earliest waiters, one per item.
-    fn wake_one_waiter_per_item(&self, awaited: &BlockingKeyAndProbe, items: usize) {
+    fn wake_one_waiter_per_item(&self, awaited: &AwaitedKey, items: usize) {
         let mut all = self.state.lock();
         let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = key_queues.get_mut(awaited) else { return };
@@ -187,7 +187,7 @@ impl BlockedClientTable {
     }
 
     /// Removes a client from these queues, and ends its turn.
-    fn leave(&mut self, number: u64, queues: &[BlockingKeyAndProbe]) {
+    fn leave(&mut self, number: u64, queues: &[AwaitedKey]) {
         self.end_turn(number);
         for awaited in queues {
             let Some(line) = self.key_queues.get_mut(awaited) else { continue };
@@ -237,7 +237,7 @@ impl QueuePlace {
         Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default() })
     }
 
-    fn join_key_queues(&mut self, step: &[BlockingKeyAndProbe]) {
+    fn join_key_queues(&mut self, step: &[AwaitedKey]) {
         let mut all = self.queues.state.lock();
         self.awaited.extend_from_slice(step);
         for awaited in step {
@@ -320,7 +320,7 @@ impl Drop for QueuePlace {
 /// Gives turns to a queue's clients for as long as the queue exists.
 async fn wake_waiters_as_items_arrive(
     queues: Arc<BlockedClientQueues>,
-    awaited: BlockingKeyAndProbe,
+    awaited: AwaitedKey,
     check_requested: Arc<Notify>,
 ) {
     let watch = QueueWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
@@ -333,7 +333,7 @@ async fn wake_waiters_as_items_arrive(
 /// Counts the items of one key whenever it may have changed, and gives as many blocked clients a turn.
 struct QueueWatcher<'a> {
     queues: &'a BlockedClientQueues,
-    awaited: BlockingKeyAndProbe,
+    awaited: AwaitedKey,
     check_requested: Arc<Notify>,
     /// The permit for a routine check, which nothing has asked for.
     permit: Option<SemaphorePermit<'a>>,
@@ -385,7 +385,7 @@ impl KeyWaiter for QueueWatcher<'_> {
 }
 
 /// Counts the available items. `None`: unknown.
-async fn count_available(node: &Node, awaited: &BlockingKeyAndProbe) -> Option<usize> {
+async fn count_available(node: &Node, awaited: &AwaitedKey) -> Option<usize> {
     let mut calls = vec![awaited.probe.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
     match node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await {

@@ -21,7 +21,7 @@ use crate::commands::list::push::{LPUSH, RPUSH};
 use crate::commands::set::change::{SADD, SREM};
 use crate::commands::set::get::SCARD;
 use crate::commands::{CommandSpec, KeySplit, check_reply_size, run_call};
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::Failure;
@@ -30,7 +30,7 @@ use crate::keyspace::event::{KeyEffect, KeyEvent};
 
 impl CrossShardKeyspace {
     /// Runs a call that is no script. A call that fails has changed nothing.
-    pub(crate) fn run_call(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> RedisReply {
+    pub(crate) fn run_call(&mut self, call: &RedisCall, context: CommandContext) -> RedisReply {
         if let Some(shard) = call.only_shard(|key| self.owner_of(key)) {
             return self.run_on(shard, call, context).unwrap_or_else(RedisReply::from);
         }
@@ -48,7 +48,7 @@ impl CrossShardKeyspace {
     pub(super) fn run_side_by_side(
         &mut self,
         calls: &[(ShardId, &RedisCall)],
-        mut context: CommandLimitsAndSeed,
+        mut context: CommandContext,
     ) -> Result<Vec<Option<RedisReply>>, Failure> {
         let mut by_shard = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
         for (position, (shard, call)) in calls.iter().enumerate() {
@@ -73,14 +73,14 @@ impl CrossShardKeyspace {
         &mut self,
         shard: ShardId,
         call: &RedisCall,
-        context: CommandLimitsAndSeed,
+        context: CommandContext,
     ) -> Result<RedisReply, Failure> {
         let outcome = self.run_writes(shard, vec![self.call_as_write(call, context)], usize::MAX)?.pop();
         let reply = outcome.and_then(reply_of).ok_or_else(|| self.interrupt(Interruption::WorkspaceLost))?;
         if let RedisReply::Failed(why) = reply { Err(why) } else { Ok(reply) }
     }
 
-    fn call_as_write(&self, call: &RedisCall, context: CommandLimitsAndSeed) -> PartWrite {
+    fn call_as_write(&self, call: &RedisCall, context: CommandContext) -> PartWrite {
         let narrow = |limit: usize| u32::try_from(limit).unwrap_or(u32::MAX);
         let options = BatchExecutionContext {
             release: self.release(),
@@ -93,7 +93,7 @@ impl CrossShardKeyspace {
         PartWrite::Request(WriteRequest::batch(Vec::new(), [call.clone()], options))
     }
 
-    fn run_across(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
+    fn run_across(&mut self, call: &RedisCall, context: CommandContext) -> Result<RedisReply, Failure> {
         if call.slot().is_none() {
             let everywhere = self.cursors().shards().iter().map(|shard| (*shard, call.clone())).collect();
             return self.run_parts(everywhere, &ReplyMerge::Sum, context);
@@ -118,7 +118,7 @@ impl CrossShardKeyspace {
         &mut self,
         parts: Vec<(ShardId, RedisCall)>,
         merge: &ReplyMerge,
-        mut context: CommandLimitsAndSeed,
+        mut context: CommandContext,
     ) -> Result<RedisReply, Failure> {
         let mut replies = Vec::with_capacity(parts.len());
         for (shard, part) in parts {
@@ -138,7 +138,7 @@ impl CrossShardKeyspace {
         call: &RedisCall,
         operation: &CommandSpec,
         args: &[&Bytes],
-        context: CommandLimitsAndSeed,
+        context: CommandContext,
     ) -> Result<RedisReply, Failure> {
         let step = RedisCall::of(operation, call.db, args.iter().copied().cloned().collect());
         self.run_on(self.owner_of(args[0]), &step, context)
@@ -149,7 +149,7 @@ impl CrossShardKeyspace {
         call: &RedisCall,
         pop: &CommandSpec,
         push: &CommandSpec,
-        context: CommandLimitsAndSeed,
+        context: CommandContext,
     ) -> Result<RedisReply, Failure> {
         let popped = self.run_step(call, pop, &[&call.args[0]], context)?;
         if let RedisReply::Bytes(item) = &popped {
@@ -158,7 +158,7 @@ impl CrossShardKeyspace {
         Ok(popped)
     }
 
-    fn move_member(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
+    fn move_member(&mut self, call: &RedisCall, context: CommandContext) -> Result<RedisReply, Failure> {
         const NO: RedisReply = RedisReply::Integer(0);
         let [from, to, member] = &call.args[..] else { unreachable!("the call was validated") };
         if self.run_step(call, &SCARD, &[from], context)? == NO {
@@ -173,7 +173,7 @@ impl CrossShardKeyspace {
         Ok(removed)
     }
 
-    fn run_on_copies(&mut self, call: &RedisCall, context: CommandLimitsAndSeed) -> Result<RedisReply, Failure> {
+    fn run_on_copies(&mut self, call: &RedisCall, context: CommandContext) -> Result<RedisReply, Failure> {
         let mut copies = self.gather(call.stored_keys())?;
         let named = sort::pattern_keys(call, &copies.read_view(copies.now(), context))?;
         for stored in self.gather(named)?.iter() {

@@ -9,11 +9,11 @@ use super::keyspace::{CrossShardKeyspace, Interruption, RequestBudget, RunError,
 use super::workspace::PartWrite;
 use crate::commands::check_reply_size;
 use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::call::{RedisReply, ScriptTimeLimit};
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
-use crate::entry::request::{BatchExecutionContext, KeyCommand, SingleTxnOrBatchMode, WriteRequest};
+use crate::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::limit;
 
@@ -28,7 +28,7 @@ impl CrossShardKeyspace {
             request.has_scripts() && request.batch_options().is_some_and(|it| it.script_time == ScriptTimeLimit::Brief);
         self.budget = RequestBudget {
             round_trips: if is_brief { limits::SCRIPT_BRIEF_ROUND_TRIPS_MAX } else { usize::MAX },
-            copied_bytes: 2 * CommandLimitsAndSeed::for_atomicity_mode(&request.mode).value_bytes_max as u64,
+            copied_bytes: 2 * CommandContext::for_atomicity_mode(&request.mode).value_bytes_max as u64,
         };
         let savepoint = self.savepoint();
         let result = self.run_idempotently(request, run);
@@ -88,13 +88,13 @@ impl CrossShardKeyspace {
             return self.run_session_command(command);
         }
         match &request.mode {
-            SingleTxnOrBatchMode::Single => self.run_single(request),
-            SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
+            Atomicity::Single => self.run_single(request),
+            Atomicity::Transaction { otherwise, read_bytes_max } => {
                 let succeeded = self.conditions_hold(request)?;
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
             }
-            SingleTxnOrBatchMode::Batch(options) => Ok(if self.conditions_hold(request)? {
+            Atomicity::Batch(options) => Ok(if self.conditions_hold(request)? {
                 options.result(self.run_calls_or_undo(request, options, run))
             } else {
                 WriteResult::ConditionFailed { current: None }
@@ -201,7 +201,7 @@ impl CrossShardKeyspace {
         options: &BatchExecutionContext,
     ) -> Result<Vec<RedisReply>, Failure> {
         let calls: Vec<_> = request.calls().collect();
-        let (mut context, mut outputs) = (CommandLimitsAndSeed::from_batch(options), Vec::with_capacity(calls.len()));
+        let (mut context, mut outputs) = (CommandContext::from_batch(options), Vec::with_capacity(calls.len()));
         let copied_bytes = self.budget.copied_bytes;
         while let rest @ [next, ..] = &calls[outputs.len()..] {
             if !options.is_transaction {

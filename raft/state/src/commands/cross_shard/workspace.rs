@@ -7,7 +7,7 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeErro
 
 use super::takeover::keys_stored_again;
 use crate::commands::{CommandSpec, request};
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::entry::LogCommand;
 use crate::entry::call::RedisReply;
 use crate::entry::codec::AnyWriteResult;
@@ -21,7 +21,7 @@ use crate::keyspace::event::SESSION_END;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::undo::UndoLog;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
-use crate::values::collection::{Collection, KeyContent, ValueType, ValueTypeAndFieldTtlFlag};
+use crate::values::collection::{Collection, KeyContent, StoredType, ValueType};
 
 /// A private copy of one shard, on which requests across shards run before their writes are logged.
 #[derive(Debug)]
@@ -298,7 +298,7 @@ impl PartWrite {
             }
         };
         let checkpoint = keyspace.savepoint_for_limits(|| vec![key.clone()], changes);
-        let mut edit = keyspace.begin_write(changes, CommandLimitsAndSeed::with_default_limits(0));
+        let mut edit = keyspace.begin_write(changes, CommandContext::with_default_limits(0));
         edit.set_event_name(event_name);
         match value {
             Some(ExpiringValue { content, deadline }) => edit.put_content(key, content.clone(), *deadline),
@@ -503,7 +503,7 @@ impl CustomFieldCodec<KeyContent> for ContentCodec {
     }
 
     fn get(&self, input: &mut impl ByteSource) -> Result<KeyContent, DecodeError> {
-        match input.read::<ValueTypeAndFieldTtlFlag>()? {
+        match input.read::<StoredType>()? {
             form if form.kind == ValueType::String => input.read().map(KeyContent::Value),
             form => Collection::decode_from(form, input).map(KeyContent::Collection),
         }

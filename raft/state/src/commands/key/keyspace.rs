@@ -14,7 +14,7 @@ use crate::commands::cross_shard::keyspace::CrossShardKeyspace;
 use crate::commands::cross_shard::workspace::{KeyPage, KeyRange, ShardTotals};
 use crate::commands::glob::{glob_matches, literal_prefix};
 use crate::commands::{redis_version, run_read_call};
-use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, SeededRng};
+use crate::context::{CommandContext, ItemVisitBudget, SeededRng};
 use crate::entry::access::UserRights;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
@@ -165,7 +165,7 @@ impl AllKeys<'_> {
 pub(crate) struct KeyspaceRequest<'a> {
     pub(crate) keys: AllKeys<'a>,
     pub(crate) cursors: &'a ShardScanCursors,
-    pub(crate) context: CommandLimitsAndSeed,
+    pub(crate) context: CommandContext,
     pub(crate) db: Database,
     /// `None`: all.
     pub(crate) rights: Option<&'a UserRights>,

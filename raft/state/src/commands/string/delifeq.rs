@@ -25,7 +25,7 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
 #[cfg(test)]
 mod tests {
     use crate::commands::{CommandSpec, run_call};
-    use crate::context::CommandLimitsAndSeed;
+    use crate::context::CommandContext;
     use crate::entry::call::{RedisCall, RedisReply};
     use crate::failure::WRONG_TYPE;
     use crate::keyspace::{AppliedKeyChanges, Keyspace};
@@ -46,7 +46,7 @@ mod tests {
             let mut words = command.split(' ');
             let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
             let call = RedisCall::new(operation, words.map(Into::into).collect());
-            let context = CommandLimitsAndSeed::with_default_limits(0);
+            let context = CommandContext::with_default_limits(0);
             let output = run_call(&call, &mut keyspace, &mut AppliedKeyChanges::default(), context);
             assert_eq!(output, expected, "{command}");
         }

@@ -469,14 +469,14 @@ struct GeoSearchArgs {
     count: Option<usize>,
     /// `ANY`: matches need not be nearest.
     any: bool,
-    with: GeoWithOptions,
+    with: GeoReplyFields,
     /// Whether distances are stored instead of positions.
     stores_distance: bool,
 }
 
 /// What is returned for each place besides its name.
 #[derive(Clone, Copy, Debug, Default)]
-struct GeoWithOptions {
+struct GeoReplyFields {
     distance: bool,
     hash: bool,
     coord: bool,
@@ -490,7 +490,7 @@ impl GeoSearchArgs {
         mut area: Option<(GeoShape, f64)>,
     ) -> Result<Self, Failure> {
         let is_search = centre.is_none();
-        let (mut descending, mut count, mut any, mut with) = (None, None, false, GeoWithOptions::default());
+        let (mut descending, mut count, mut any, mut with) = (None, None, false, GeoReplyFields::default());
         let (name, mut stores_distance, mut has_destination) = (args.command_name(), false, false);
         while let Some(option) = args.next_word_uppercased() {
             match option.as_str() {
@@ -596,7 +596,7 @@ impl GeoSearchArgs {
     }
 
     fn match_reply(&self, (distance, scored): (f64, ScoredMember<'_>)) -> RedisReply {
-        let GeoWithOptions { distance: with_distance, hash, coord } = self.with;
+        let GeoReplyFields { distance: with_distance, hash, coord } = self.with;
         let name = RedisReply::Bytes(scored.member.to_bytes());
         if !with_distance && !hash && !coord {
             return name;

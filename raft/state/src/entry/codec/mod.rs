@@ -21,8 +21,8 @@ use steadfast_codec::{
     ValidatedListCodec, layout, limits,
 };
 
-use super::eviction::EvictionLimitsAndReads;
-use super::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
+use super::eviction::EvictionRequest;
+use super::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use super::meta::{
     GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal, SentinelMaster,
     ShardRecord,
@@ -95,7 +95,7 @@ impl Decode for TimestampedLogCommands {
         let (stamp, expired_max) = input.read()?;
         let eviction = match found {
             ENTRY_VERSION => None,
-            _ => Some(EvictionLimitsAndReads::get(input, found == ENTRY_VERSION_NAMESPACES)?),
+            _ => Some(EvictionRequest::get(input, found == ENTRY_VERSION_NAMESPACES)?),
         };
         Ok(Self { stamp, expired_max, eviction, commands: COMMANDS.get(input)? })
     }
@@ -190,7 +190,7 @@ layout!(enum RestoreRefusal, "refusal of a fence" { 1 => InProgress, 2 => Supers
 layout!(struct RestoreRecord { backup, is_complete });
 layout!(struct SentinelMaster { epoch, node });
 layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });
-layout!(struct PeerAndHttpAddresses { peer, http });
+layout!(struct NodeAddresses { peer, http });
 layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });
 layout!(enum GroupCreationPhase, "phase" { 0 => Creating, 1 => Active });
 

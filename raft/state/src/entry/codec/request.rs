@@ -27,8 +27,7 @@ use steadfast_codec::{
 
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use crate::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, Upload, UploadPiece, UploadStep,
-    WriteRequest,
+    Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, Upload, UploadPiece, UploadStep, WriteRequest,
 };
 
 const PUT: u8 = 1;
@@ -77,9 +76,9 @@ impl Encode for WriteRequest {
         if let Some(upload) = &self.upload {
             (UPLOAD, upload).put(out);
             return match &self.mode {
-                SingleTxnOrBatchMode::Single => PUT.put(out),
-                SingleTxnOrBatchMode::Transaction { .. } => TRANSACTION.put(out),
-                SingleTxnOrBatchMode::Batch(options) => encode_batch(self, options, out),
+                Atomicity::Single => PUT.put(out),
+                Atomicity::Transaction { .. } => TRANSACTION.put(out),
+                Atomicity::Batch(options) => encode_batch(self, options, out),
             };
         }
         out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
@@ -90,8 +89,8 @@ impl Encode for WriteRequest {
             }
         }
         match &self.mode {
-            SingleTxnOrBatchMode::Single => encode_single(self, out),
-            SingleTxnOrBatchMode::Transaction { otherwise, read_bytes_max } => {
+            Atomicity::Single => encode_single(self, out),
+            Atomicity::Transaction { otherwise, read_bytes_max } => {
                 out.assert_encodable(
                     || self.transaction_item_count() <= limits::TRANSACTION_ITEMS_MAX,
                     "number of steps",
@@ -101,7 +100,7 @@ impl Encode for WriteRequest {
                 out.put_list16(self.commands.iter());
                 otherwise.put(out);
             }
-            SingleTxnOrBatchMode::Batch(options) => encode_batch(self, options, out),
+            Atomicity::Batch(options) => encode_batch(self, options, out),
         }
     }
 }
@@ -131,8 +130,8 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
 fn decode_upload(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     let (upload, step): (Upload, UploadStep) = input.read()?;
     let mode = match input.read()? {
-        PUT => SingleTxnOrBatchMode::Single,
-        TRANSACTION => SingleTxnOrBatchMode::EMPTY_TRANSACTION,
+        PUT => Atomicity::Single,
+        TRANSACTION => Atomicity::EMPTY_TRANSACTION,
         BATCH => match decode_batch(input)? {
             batch if batch.conditions.is_empty() && batch.commands.is_empty() => batch.mode,
             _ => return Err(DecodeError::OutOfBounds { what: "step of an upload" }),
@@ -146,14 +145,14 @@ fn decode_upload(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeErro
 fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
     let WriteRequest { conditions, commands, mode, .. } = request;
     match (mode, &commands[..], &conditions[..]) {
-        (SingleTxnOrBatchMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_) | KeyCommand::Session(_)], _) => false,
-        (SingleTxnOrBatchMode::Single, [_], []) => true,
-        (SingleTxnOrBatchMode::Single, [command], [Condition { key, predicate }]) => {
+        (Atomicity::Single, [KeyCommand::Get(_) | KeyCommand::Call(_) | KeyCommand::Session(_)], _) => false,
+        (Atomicity::Single, [_], []) => true,
+        (Atomicity::Single, [command], [Condition { key, predicate }]) => {
             command.key() == Some(key) && !matches!(predicate, Predicate::ValueIs(_))
         }
-        (SingleTxnOrBatchMode::Single, ..) => false,
-        (SingleTxnOrBatchMode::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
-        (SingleTxnOrBatchMode::Batch(_), ..) => {
+        (Atomicity::Single, ..) => false,
+        (Atomicity::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
+        (Atomicity::Batch(_), ..) => {
             request.calls().count() == commands.len()
                 && conditions.iter().all(|condition| watched_revisions(condition).is_some())
                 && conditions.iter().filter_map(watched_revisions).is_sorted_by_key(|(_, it)| it.is_none())
@@ -281,7 +280,7 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
     Ok(WriteRequest {
         conditions: conditions.collect(),
         commands,
-        mode: SingleTxnOrBatchMode::Batch(options),
+        mode: Atomicity::Batch(options),
         upload: None,
         modifiers: None,
     })

@@ -19,7 +19,7 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encod
 
 use crate::entry::increment::{IncrementError, IncrementResult};
 use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
-use crate::entry::request::{BatchExecutionContext, SingleTxnOrBatchMode};
+use crate::entry::request::{Atomicity, BatchExecutionContext};
 
 const STORED: u8 = 1;
 const DELETED: u8 = 2;
@@ -71,9 +71,9 @@ pub struct AnyWriteResult;
 impl CustomFieldCodec<WriteResult> for AnyWriteResult {
     fn put(&self, result: &WriteResult, out: &mut impl ByteSink) {
         let mode = if result.call_replies().next().is_some() {
-            SingleTxnOrBatchMode::Batch(BatchExecutionContext::default())
+            Atomicity::Batch(BatchExecutionContext::default())
         } else {
-            SingleTxnOrBatchMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
+            Atomicity::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
         };
         // Only the forms of a single command use the revision and the time.
         encode_write_result(result, &mode, Default::default(), out);
@@ -87,34 +87,34 @@ impl CustomFieldCodec<WriteResult> for AnyWriteResult {
 /// Appends the result of a request of this mode, after which the shard had this revision and time.
 pub fn encode_write_result(
     result: &WriteResult,
-    mode: &SingleTxnOrBatchMode,
+    mode: &Atomicity,
     (revision, now): (Revision, LogTime),
     out: &mut impl ByteSink,
 ) {
     let left_ms = |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(now.0).max(1));
     match (mode, result) {
-        (SingleTxnOrBatchMode::Batch(_), WriteResult::Executed { results, .. }) => {
+        (Atomicity::Batch(_), WriteResult::Executed { results, .. }) => {
             (OUTPUTS, true).put(out);
             out.put_len32(results.len());
             result.call_replies().for_each(|output| output.put(out));
         }
-        (SingleTxnOrBatchMode::Batch(_), WriteResult::ConditionFailed { .. }) => (OUTPUTS, false).put(out),
+        (Atomicity::Batch(_), WriteResult::ConditionFailed { .. }) => (OUTPUTS, false).put(out),
         (_, WriteResult::Undone(why)) => (UNDONE, why).put(out),
         (_, WriteResult::ConditionFailed { current }) => (CONDITION_FAILED, current).put(out),
-        (SingleTxnOrBatchMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
+        (Atomicity::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
             (NOT_INCREMENTED, why).put(out);
         }
         (_, WriteResult::Aborted { succeeded, index, reason }) => {
             (ABORTED, succeeded, index, reason).put(out);
         }
         (_, WriteResult::Executed { succeeded, changed, results }) => match (mode, &results[..]) {
-            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
+            (Atomicity::Single, [KeyCommandResult::Stored { created, deadline }]) => {
                 (STORED, created, revision, left_ms(*deadline)).put(out);
             }
-            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Deleted { existed }]) => {
+            (Atomicity::Single, [KeyCommandResult::Deleted { existed }]) => {
                 (DELETED, existed, revision).put(out);
             }
-            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Incremented(it)]) => {
+            (Atomicity::Single, [KeyCommandResult::Incremented(it)]) => {
                 (INCREMENTED, it.value, it.created, revision, left_ms(it.deadline)).put(out);
             }
             _transaction => {

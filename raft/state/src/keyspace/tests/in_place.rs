@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Key, LogTime, Value};
 
-use crate::context::CommandLimitsAndSeed;
+use crate::context::CommandContext;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
 use crate::values::hash::Hash;
@@ -35,7 +35,7 @@ fn changes_in_place_keep_the_totals_and_are_hidden_from_views() {
         let key = Key::try_from(Bytes::from(format!("k{}", random.random_range(0..100)))).unwrap();
         let deadline = random.random_bool(0.5).then(|| LogTime(random.random_range(1..4)));
         let (mut changes, existed) = (AppliedKeyChanges::default(), keyspace.get(&key).is_some());
-        let mut edit = keyspace.begin_write(&mut changes, CommandLimitsAndSeed::with_default_limits(0));
+        let mut edit = keyspace.begin_write(&mut changes, CommandContext::with_default_limits(0));
         match random.random_range(0..5) {
             0 | 1 => {
                 let value = Value::try_from(Bytes::from(vec![random.random(); random.random_range(1..3)])).unwrap();

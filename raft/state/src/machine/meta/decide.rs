@@ -6,9 +6,7 @@
 use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReplicaId, ShardId};
 
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
-use crate::entry::membership::{
-    MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange,
-};
+use crate::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::GroupCreationPhase;
 
 impl ClusterMap {
@@ -149,7 +147,7 @@ impl ClusterMap {
     }
 
     /// Gives a new node its id.
-    fn add_joining_node(&mut self, addresses: &PeerAndHttpAddresses, zone: &str) -> NodeId {
+    fn add_joining_node(&mut self, addresses: &NodeAddresses, zone: &str) -> NodeId {
         self.last_node.0 += 1;
         let record =
             NodeRecord { addresses: addresses.clone(), zone: zone.to_owned(), counter: 1, phase: NodePhase::Joining };

@@ -35,7 +35,7 @@ use steadfast_codec::types::{
 use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
-use crate::entry::membership::{MembershipRequest, PeerAndHttpAddresses, PendingShardReplicaChange};
+use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
     GroupCreationPhase, InitialClusterMap, MetaCommand, RestoreFence, RestoreRecord, SentinelMaster, ShardRecord,
 };
@@ -72,7 +72,7 @@ pub struct ClusterMap {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    pub addresses: PeerAndHttpAddresses,
+    pub addresses: NodeAddresses,
     /// The zone it is in. Empty: none.
     pub zone: String,
     /// The highest counter that a replica there was given.
@@ -328,7 +328,7 @@ impl ClusterMap {
 
     fn bootstrap(&mut self, first: &InitialClusterMap) {
         self.cluster = first.cluster;
-        let record = |addresses: &PeerAndHttpAddresses| NodeRecord {
+        let record = |addresses: &NodeAddresses| NodeRecord {
             addresses: addresses.clone(),
             zone: String::new(),
             counter: 1,

@@ -92,8 +92,8 @@ pub(super) fn any_text() -> impl Strategy<Value = String> {
     "[a-z0-9.:/-]{0,20}"
 }
 
-pub(super) fn any_addresses() -> impl Strategy<Value = PeerAndHttpAddresses> {
-    (any_text(), any_text()).prop_map(|(peer, http)| PeerAndHttpAddresses { peer, http })
+pub(super) fn any_addresses() -> impl Strategy<Value = NodeAddresses> {
+    (any_text(), any_text()).prop_map(|(peer, http)| NodeAddresses { peer, http })
 }
 
 pub(super) fn any_shard_record() -> impl Strategy<Value = ShardRecord> {
@@ -243,7 +243,7 @@ fn any_policy() -> impl Strategy<Value = EvictionPolicy> {
 
 pub(super) fn any_entry() -> impl Strategy<Value = TimestampedLogCommands> {
     let eviction = (any_policy(), any::<u64>(), any::<u32>(), vec(any::<u32>(), 0..4), vec(any::<(u8, u32)>(), 0..3));
-    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| EvictionLimitsAndReads {
+    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| EvictionRequest {
         policy,
         bytes_max,
         keys_max,
@@ -262,7 +262,7 @@ pub(super) fn any_entry() -> impl Strategy<Value = TimestampedLogCommands> {
 }
 
 /// Any result of a single command or a transaction, with its mode.
-pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, SingleTxnOrBatchMode)> {
+pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, Atomicity)> {
     let deadline = || proptest::option::of((NOW.0 + 1..=u64::MAX).prop_map(LogTime));
     let ran = prop_oneof![
         (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyCommandResult::Stored { created, deadline }),
@@ -287,5 +287,5 @@ pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, SingleTx
             }
         ),
     ];
-    prop_oneof![(single, Just(SingleTxnOrBatchMode::Single)), (transacted, Just(transaction_mode()))]
+    prop_oneof![(single, Just(Atomicity::Single)), (transacted, Just(transaction_mode()))]
 }

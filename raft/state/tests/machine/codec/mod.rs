@@ -12,15 +12,15 @@ use steadfast_codec::types::{
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::codec::*;
-use steadfast_state::entry::eviction::{EvictionLimitsAndReads, EvictionPolicy};
+use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
-use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, PeerAndHttpAddresses};
+use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::reply::{
     AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult,
 };
 use steadfast_state::entry::request::{
-    BatchExecutionContext, Condition, KeyCommand, Predicate, SingleTxnOrBatchMode, WriteRequest,
+    Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest,
 };
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 
@@ -61,7 +61,7 @@ fn assert_command_bytes(command: &LogCommand, golden: &str) {
 
 const NOW: LogTime = LogTime(9);
 
-fn encode_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> Bytes {
+fn encode_result(result: &WriteResult, mode: &Atomicity) -> Bytes {
     let mut out = BytesMut::new();
     encode_write_result(result, mode, (Revision(7), NOW), &mut out);
     out.freeze()
@@ -69,7 +69,7 @@ fn encode_result(result: &WriteResult, mode: &SingleTxnOrBatchMode) -> Bytes {
 
 /// Checks that a result survives the wire, whole or not at all.
 #[track_caller]
-pub(crate) fn check_round_trip(result: &WriteResult, mode: &SingleTxnOrBatchMode) {
+pub(crate) fn check_round_trip(result: &WriteResult, mode: &Atomicity) {
     let mut bytes = encode_result(result, mode);
     assert!((0..bytes.len()).all(|len| decode_write_result(&mut bytes.slice(..len), NOW).is_err()));
     assert_eq!(decode_write_result(&mut bytes, NOW).as_ref(), Ok(result));
@@ -77,7 +77,7 @@ pub(crate) fn check_round_trip(result: &WriteResult, mode: &SingleTxnOrBatchMode
 }
 
 /// Returns a reply as 0.1 and 0.2 encoded it. It never leaves a node so, but the digests of their logs are over it.
-pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBatchMode) -> Bytes {
+pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &Atomicity) -> Bytes {
     let result = match &reply.result {
         LogCommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
         LogCommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
@@ -90,11 +90,11 @@ pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBat
         }
         LogCommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
         LogCommandResult::Write(result) => match (mode, result.results()) {
-            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
+            (Atomicity::Single, [KeyCommandResult::Stored { created, deadline }]) => {
                 (1_u8, created, deadline).to_bytes()
             }
-            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
-            (SingleTxnOrBatchMode::Single, [KeyCommandResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
+            (Atomicity::Single, [KeyCommandResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
+            (Atomicity::Single, [KeyCommandResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
             // As on the wire, but for the tag.
             _ => {
                 let mut bytes = encode_result(result, mode).to_vec();
@@ -106,8 +106,8 @@ pub(crate) fn encode_legacy_reply(reply: &LogCommandReply, mode: &SingleTxnOrBat
     [result, (reply.applied, reply.log_time).to_bytes()].concat().into()
 }
 
-fn transaction_mode() -> SingleTxnOrBatchMode {
-    SingleTxnOrBatchMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
+fn transaction_mode() -> Atomicity {
+    Atomicity::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
 }
 
 fn put_command(ttl: Option<u64>, predicate: Option<Predicate>) -> LogCommand {
@@ -149,7 +149,7 @@ fn conditions_v1_match_golden_bytes() {
 
 #[test]
 fn meta_commands_v1_match_golden_bytes() {
-    let addresses = |peer: &str, http: &str| PeerAndHttpAddresses { peer: peer.to_owned(), http: http.to_owned() };
+    let addresses = |peer: &str, http: &str| NodeAddresses { peer: peer.to_owned(), http: http.to_owned() };
     let group = GroupId::first_attempt(ShardId(1));
     let record = ShardRecord {
         group,
@@ -203,7 +203,7 @@ fn membership_v1_matches_golden_bytes() {
         let decision = MembershipOperationStep::Begin { request, requested_by: "me".into(), history_max: 4 };
         decide(decision, &format!("01 0002 6d65 0004 {hex}"));
     };
-    let addresses = || PeerAndHttpAddresses { peer: "a".into(), http: "b".into() };
+    let addresses = || NodeAddresses { peer: "a".into(), http: "b".into() };
     let (node, zone) = (NodeId(2), || "z".to_owned());
     begin(MembershipRequest::Add { addresses: addresses(), zone: zone() }, "01 0001 61 0001 62 0001 7a");
     let replace = MembershipRequest::Replace { node, addresses: addresses(), zone: zone() };
@@ -294,7 +294,7 @@ fn entry_v1_matches_golden_bytes() {
 
 #[test]
 fn entry_v2_matches_golden_bytes() {
-    let eviction = EvictionLimitsAndReads {
+    let eviction = EvictionRequest {
         policy: EvictionPolicy::VolatileLfu,
         bytes_max: 9,
         keys_max: 7,
@@ -325,12 +325,12 @@ fn entry_v3_matches_golden_bytes() {
 
 #[test]
 fn replies_v1_match_golden_bytes() {
-    let check = |mode: &SingleTxnOrBatchMode, result, golden: &str| {
+    let check = |mode: &Atomicity, result, golden: &str| {
         let reply = LogCommandReply { result, applied: Revision(7), log_time: NOW };
         let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
         assert_eq!(encode_legacy_reply(&reply, mode), golden);
     };
-    let single = |result, golden| check(&SingleTxnOrBatchMode::Single, LogCommandResult::Write(result), golden);
+    let single = |result, golden| check(&Atomicity::Single, LogCommandResult::Write(result), golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(3));
     ran(KeyCommandResult::Stored { created: true, deadline: None }, "01 01 00");
@@ -339,7 +339,7 @@ fn replies_v1_match_golden_bytes() {
     ran(KeyCommandResult::Deleted { existed: false }, "02 00");
     single(WriteResult::ConditionFailed { current: None }, "03 00");
     single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
-    let other = |result, golden| check(&SingleTxnOrBatchMode::Single, result, golden);
+    let other = |result, golden| check(&Atomicity::Single, result, golden);
     other(LogCommandResult::WrongShard { epoch: SlotMapEpoch(5) }, "04 0000000000000005");
     other(LogCommandResult::Owned { epoch: SlotMapEpoch(6) }, "05 0000000000000006");
     other(LogCommandResult::Meta { version: SlotMapEpoch(6), changed: true }, "06 0000000000000006 01");
@@ -375,11 +375,11 @@ fn failed_increment_result(error: IncrementError) -> WriteResult {
 /// Released nodes send and expect these bytes.
 #[test]
 fn forwarded_result_encoding_is_stable() {
-    let check = |mode: &SingleTxnOrBatchMode, result, golden: &str| {
+    let check = |mode: &Atomicity, result, golden: &str| {
         assert_eq!(encode_result(&result, mode), unhex(golden));
         check_round_trip(&result, mode);
     };
-    let single = |result, golden| check(&SingleTxnOrBatchMode::Single, result, golden);
+    let single = |result, golden| check(&Atomicity::Single, result, golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(NOW.0 + 3));
     ran(KeyCommandResult::Stored { created: true, deadline: None }, "01 01 0000000000000007 00");
@@ -394,7 +394,7 @@ fn forwarded_result_encoding_is_stable() {
     let deleted = WriteResult::executed([KeyCommandResult::Deleted { existed: false }]);
     check(&transaction_mode(), deleted, "06 01 00 0001 03 00");
     check(&transaction_mode(), failed_increment_result(IncrementError::NotANumber), "07 01 0000 01 01");
-    let batch = SingleTxnOrBatchMode::Batch(Default::default());
+    let batch = Atomicity::Batch(Default::default());
     check(&batch, WriteResult::ConditionFailed { current: None }, "08 00");
     check(&batch, WriteResult::executed([]), "08 01 00000000");
 }
